@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group};
+use ringraft::NodeId;
 use storage::medium::probe::{Method, Probe};
 use storage::record::{self, Header};
 use storage::{Dir, Disk, Env, FlushBackend, FlushState, Log, Options};
@@ -60,7 +61,7 @@ impl Appender<Disk> {
 
 impl<D: Dir> Appender<D> {
     fn open_on(dir: D, options: Options) -> Self {
-        let (log, _) = Log::open(dir, options, 1, 0, 1).expect("a new log");
+        let (log, _) = Log::open(dir, options, 1, 0, NodeId(1)).expect("a new log");
         Self {
             log,
             batch: Vec::new(),
@@ -110,7 +111,7 @@ fn log(c: &mut Criterion) {
         let dir = directory();
         let mut options = Options::default();
         options.flush = flush;
-        if let Err(e) = Log::open(Disk::new(dir.path()), options, 1, 0, 1) {
+        if let Err(e) = Log::open(Disk::new(dir.path()), options, 1, 0, NodeId(1)) {
             eprintln!("{name} is not available here: {e}");
             continue;
         }

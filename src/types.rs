@@ -1,4 +1,6 @@
-//! Index, term, node id, and the members of a group.
+//! Index, term, node id, and the members of a group. `ringraft-session` defines the node id.
+
+pub(crate) use ringraft_session::NodeId;
 
 /// A position in the log. The first entry has index 1.
 pub type Index = u64;
@@ -15,25 +17,6 @@ pub struct StateDigest {
     pub version: u32,
     /// The hash.
     pub value: u64,
-}
-
-/// Identifies a node for its whole life, whatever its address. The id of a removed member may be
-/// added again. `1 ..= u32::MAX`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId(pub u32);
-
-impl NodeId {
-    /// Converts an id of the wire or of the log, which have 64 bits for one. A larger id belongs to
-    /// no member, and is shown by its lower half.
-    pub(crate) fn from_wide(id: u64) -> Self {
-        Self(id as u32)
-    }
-}
-
-impl std::fmt::Display for NodeId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 /// The outcome of [`Node::transfer_leadership`](crate::Node::transfer_leadership).

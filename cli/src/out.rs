@@ -199,7 +199,7 @@ pub(crate) fn membership(membership: &Membership) -> Value {
 pub(crate) fn members(membership: &Membership) -> Value {
     let member = |member: &Member| {
         json!({
-            "node": member.id,
+            "node": member.id.0,
             "incarnation": hex(member.incarnation),
             "address": member.address,
             "voter": member.voter,

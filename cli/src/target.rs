@@ -112,7 +112,7 @@ pub(crate) fn host_json(host: &HostInspection) -> Value {
         "damage": host.damage,
         "cluster": ids.map(|ids| out::hex(ids.cluster_id)),
         "cluster_name": ids.map(|ids| &ids.cluster_name),
-        "node": ids.map(|ids| ids.node_id),
+        "node": ids.map(|ids| ids.node_id.0),
         "groups": host.groups,
         "journal": host.has_journal,
     })

@@ -6,7 +6,7 @@
 //! minute on a slow link does not end the connection.
 
 use net::channel::{Channel, ChannelError, Outbox, Ready, Socket, Terms};
-use ringraft_session::wire;
+use ringraft_session::{NodeId, wire};
 
 use crate::options::Options;
 
@@ -41,7 +41,7 @@ pub(crate) fn terms(options: &Options) -> Terms {
     Terms {
         guard: options.guard.clone(),
         versions: wire::HELLO_VERSIONS,
-        node: 0,
+        node: NodeId::NONE,
         max_body_bytes: wire::MAX_ANSWERS_BYTES,
     }
 }

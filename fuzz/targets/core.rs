@@ -65,7 +65,7 @@ pub(super) fn check(data: &[u8]) {
                 node.read(ctx);
             }
             4 => {
-                let peer = input.below(5) as u64;
+                let peer = input.below(5) as u32;
                 node.connection(peer, input.flag());
             }
             5 | 6 => {
@@ -82,7 +82,7 @@ pub(super) fn check(data: &[u8]) {
 }
 
 fn receive(node: &mut Lone, input: &mut Input<'_>, disk: &DiskModel) {
-    let from = 2 + input.below(3) as u64;
+    let from = 2 + input.below(3) as u32;
     let (kind, mut head) = input.one_of_heads();
     // Terms and indexes close to the node's own, or arbitrary ones.
     for value in head.as_chunks_mut::<8>().0 {

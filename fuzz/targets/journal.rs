@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use ringraft::NodeId;
 use storage::journal::{Journal, JournalOptions, Journaled, replay};
 use storage::medium::{Dir, File};
 use storage::record::{self, Header};
@@ -90,7 +91,7 @@ impl Model {
 
     fn vote(&mut self, log: &mut SharedLog) -> Result<(), StorageError> {
         self.term += 1;
-        let (term, voted_for) = (self.term, Some(1));
+        let (term, voted_for) = (self.term, Some(NodeId(1)));
         log.save_vote(Vote { term, voted_for })
     }
 
@@ -154,7 +155,7 @@ impl Host {
         options.max_record_bytes = 4 << 10;
         let folder = self.memory.folder(&format!("group-{group}"));
         let dir = Journaled::new(folder, Some(self.journal.clone()));
-        Ok(Log::open(dir, options, 0xC1, group, 1)?.0)
+        Ok(Log::open(dir, options, 0xC1, group, NodeId(1))?.0)
     }
 
     fn step(&mut self, models: &mut [Model], input: &mut Input<'_>) {

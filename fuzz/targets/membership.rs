@@ -3,6 +3,7 @@
 //! Checked: arbitrary bytes are decoded or refused without a panic, and a decoded membership is
 //! encoded as the same bytes.
 
+use ringraft::NodeId;
 use storage::{Member, Membership};
 
 pub(super) fn check(data: &[u8]) {
@@ -12,7 +13,7 @@ pub(super) fn check(data: &[u8]) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let founders = (1..=3).map(|id| Member::voter(id, format!("n{id}:7100")));
+    let founders = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     let founders: Vec<Member> = founders.collect();
     let mut changed = founders.clone();
     changed[0].incarnation = 0xA1;

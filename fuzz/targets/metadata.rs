@@ -7,6 +7,7 @@
 //! A copy torn while it was written does no harm. Damage leads to an error or to the other copy,
 //! which is reported; never to a vote that was not cast.
 
+use ringraft::NodeId;
 use storage::decision::Found;
 use storage::medium::Dir;
 use storage::simulated::memory::Loss;
@@ -18,9 +19,9 @@ fn open(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
     let mut options = Options::default();
     options.segment_bytes = 12 << 10;
     options.max_record_bytes = 4 << 10;
-    let members = vec![Member::voter(2, "")];
+    let members = vec![Member::voter(NodeId(2), "")];
     options.founding = Some(Membership::new(1, 0, members).expect("valid"));
-    Log::open(memory.clone(), options, 0xC1, 5, 2)
+    Log::open(memory.clone(), options, 0xC1, 5, NodeId(2))
 }
 
 pub(super) fn check(data: &[u8]) {
@@ -34,7 +35,7 @@ pub(super) fn check(data: &[u8]) {
         for _ in 0..input.below(12) {
             match input.below(4) {
                 0 | 1 => {
-                    let voted_for = input.flag().then(|| input.byte().into());
+                    let voted_for = input.flag().then(|| NodeId(input.byte().into()));
                     let term = saved[saved.len() - 1].term + 1 + input.below(3) as u64;
                     let vote = Vote { term, voted_for };
                     log.save_vote(vote).expect("no I/O error");

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use ringraft::NodeId;
 use storage::decision::{Action, Found, SnapshotFound};
 use storage::medium::{Dir, File};
 use storage::record::{self, Header, Records};
@@ -33,7 +34,7 @@ const CLUSTER: u64 = 0xC1;
 
 /// The members of a group of one.
 fn alone() -> Membership {
-    Membership::new(1, 0, vec![Member::voter(2, "")]).expect("valid")
+    Membership::new(1, 0, vec![Member::voter(NodeId(2), "")]).expect("valid")
 }
 
 fn open(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
@@ -42,7 +43,7 @@ fn open(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
     options.max_record_bytes = 4 << 10;
     options.snapshot_chunk_bytes = 256;
     options.founding = Some(alone());
-    Log::open(memory.clone(), options, CLUSTER, 5, 2)
+    Log::open(memory.clone(), options, CLUSTER, 5, NodeId(2))
 }
 
 /// Encodes a record whose payload is a function of index and term.
@@ -117,7 +118,7 @@ impl Scenario {
                 }
             }
             8 => self.truncate(input.below(12) as u64, input.flag()),
-            9 => self.vote(input.flag().then(|| input.below(3) as u64)),
+            9 => self.vote(input.flag().then(|| NodeId(input.below(3) as u32))),
             10 => {
                 let index = self.log.first() + input.below(8) as u64;
                 self.snapshot();
@@ -211,7 +212,7 @@ impl Scenario {
         };
     }
 
-    fn vote(&mut self, voted_for: Option<u64>) {
+    fn vote(&mut self, voted_for: Option<NodeId>) {
         let term = self
             .newest_term
             .max(self.votes[self.votes.len() - 1].term + 1);

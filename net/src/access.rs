@@ -16,6 +16,8 @@
 
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use crate::allowlist::Allowlist;
 use crate::body::FrameBody;
 use crate::conn::{Application, Conn, State};
@@ -63,7 +65,7 @@ impl Credentials {
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
     /// The node that the applicant claims to be.
-    pub peer: u64,
+    pub peer: NodeId,
     /// What the applicant has passed to [`Net::set_password`] for this node; 0 if nothing.
     pub password: u64,
     /// The kind of the frame.
@@ -80,7 +82,7 @@ impl<B: FrameBody> Net<B> {
 
     /// Sets a secret of a listed peer, which this node shows when it dials that peer without a
     /// guard. The owner there finds it in each [`Claim`].
-    pub fn set_password(&mut self, peer: u64, password: u64) {
+    pub fn set_password(&mut self, peer: NodeId, password: u64) {
         if let Some(peer) = find(&mut self.peers, peer) {
             peer.password = password;
         }
@@ -115,7 +117,7 @@ impl<B: FrameBody> Net<B> {
 
     /// Disconnects and forgets the peers that were admitted only because this node was unclaimed,
     /// except those for which `keeps` returns true. Call it before this node has anything to hide.
-    pub fn drop_unvetted(&mut self, mut keeps: impl FnMut(u64) -> bool) {
+    pub fn drop_unvetted(&mut self, mut keeps: impl FnMut(NodeId) -> bool) {
         let unvetted = self.peers.iter_mut();
         let unvetted = unvetted.filter_map(|it| std::mem::take(&mut it.is_unvetted).then_some(it));
         let dropped = unvetted.filter(|peer| !(peer.up && keeps(peer.id)));
@@ -129,7 +131,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// The credentials for a hello to a peer that this node dials without a guard.
-    pub(crate) fn credentials_for(&self, id: u64) -> Credentials {
+    pub(crate) fn credentials_for(&self, id: NodeId) -> Credentials {
         let peer = self.peer(id).expect("only a peer is dialed");
         Credentials {
             token: if peer.listed { peer.token } else { 0 },

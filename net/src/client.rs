@@ -8,6 +8,8 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
+
 use crate::conn::Conn;
 use crate::frame::{Frame, HEADER_BYTES, Label, header};
 use crate::guard::{Guard, KeyExchange, Loaded, Next, Password};
@@ -42,7 +44,7 @@ pub struct Greeting {
     /// The node's cluster.
     pub cluster: u64,
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// The uid of its cluster.
     pub uid: ClusterUid,
     /// The random number of its process.
@@ -333,8 +335,8 @@ pub(crate) fn hello(guard: &Loaded) -> Hello {
         oldest: OLDEST_PROTOCOL_VERSION,
         cluster: 0,
         uid: ClusterUid::default(),
-        node: 0,
-        target: 0,
+        node: NodeId::NONE,
+        target: NodeId::NONE,
         nonce: 0,
         guard: guard.kind(),
         guard_nonce: guard.nonce(),

@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use crate::frame::HEADER_BYTES;
 use crate::guard::Guard;
 use crate::hello::{MAX_ADDRESS_BYTES, is_address};
@@ -17,7 +19,7 @@ pub struct Config {
     /// Separates clusters with the same `cluster_id`. The owner may change it. Default: none.
     pub uid: OwnUid,
     /// The id of this node. Of two nodes, the one with the smaller id dials first.
-    pub node_id: u64,
+    pub node_id: NodeId,
     /// A random number that each process draws at its start. It tells a restarted node from two
     /// processes with the same node id.
     pub nonce: u64,
@@ -86,7 +88,7 @@ pub struct Config {
 
 impl Config {
     /// The default configuration of this node.
-    pub fn new(cluster_id: u64, node_id: u64, nonce: u64) -> Self {
+    pub fn new(cluster_id: u64, node_id: NodeId, nonce: u64) -> Self {
         Self {
             cluster_id,
             uid: OwnUid::default(),
@@ -111,7 +113,7 @@ impl Config {
             keepalive: Duration::from_millis(500),
             stall_timeout: Duration::from_secs(3),
             resolver: Resolver::default(),
-            seed: node_id,
+            seed: node_id.to_u64(),
         }
     }
 
@@ -186,7 +188,7 @@ mod tests {
 
     #[test]
     fn the_defaults_are_consistent() {
-        Config::new(1, 2, 3)
+        Config::new(1, NodeId(2), 3)
             .check()
             .expect("the defaults are valid");
     }
@@ -194,7 +196,7 @@ mod tests {
     #[test]
     fn invalid_settings_are_refused_with_the_field_and_its_value() {
         let refused = |change: fn(&mut Config)| {
-            let mut config = Config::new(1, 2, 3);
+            let mut config = Config::new(1, NodeId(2), 3);
             change(&mut config);
             config.check().expect_err("should be refused").to_string()
         };

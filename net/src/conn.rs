@@ -16,6 +16,7 @@ use std::net::{Shutdown, SocketAddr};
 use std::time::Instant;
 
 use mio::net::TcpStream;
+use ringraft_session::NodeId;
 
 use crate::body::{FrameBody, RawSlice};
 use crate::event::Reason;
@@ -32,15 +33,15 @@ const HANDSHAKE_BUFFER_BYTES: usize = HEADER_BYTES + MAX_HANDSHAKE_BYTES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// The connect is in progress.
-    Dialing { peer: u64 },
+    Dialing { peer: NodeId },
     /// This node's hello is queued or sent; the peer's hello is pending.
-    HelloSent { peer: u64 },
+    HelloSent { peer: NodeId },
     /// Accepted; the hello is pending.
     Unidentified,
     /// The hellos are exchanged, and the other side is not admitted yet (`access.rs`).
     Applying,
     /// Both hellos were accepted.
-    Up { peer: u64 },
+    Up { peer: NodeId },
     /// The other side is a client: the connection leaves the poll.
     Client,
     /// Refused. Reads continue until the other side closes the connection: closing it with unread
@@ -143,7 +144,7 @@ impl Conn {
     }
 
     /// The peer at the other end, if known.
-    pub(crate) fn peer(&self) -> Option<u64> {
+    pub(crate) fn peer(&self) -> Option<NodeId> {
         match self.state {
             State::Dialing { peer } | State::HelloSent { peer } | State::Up { peer } => Some(peer),
             State::Unidentified | State::Applying | State::Client | State::Draining => None,

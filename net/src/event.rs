@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use ringraft_session::NodeId;
+
 use crate::frame::FrameError;
 use crate::hello::Refusal;
 
@@ -13,7 +15,7 @@ pub(crate) const LOG_TARGET: &str = "ringraft::net";
 #[non_exhaustive]
 pub struct Foreign {
     /// The other node's id.
-    pub peer: u64,
+    pub peer: NodeId,
     /// The other node's cluster.
     pub cluster: u64,
     /// Whether this node has dialed it, at the address that it has for that id.
@@ -29,7 +31,7 @@ pub enum Event<'a> {
     /// A node of the same cluster is connected, listed as a peer or not.
     Up {
         /// The peer's node id.
-        peer: u64,
+        peer: NodeId,
         /// The random number of its process. A different one than before: it has restarted.
         nonce: u64,
     },
@@ -37,7 +39,7 @@ pub enum Event<'a> {
     /// that were not taken yet.
     Down {
         /// The peer's node id.
-        peer: u64,
+        peer: NodeId,
         /// Why the connection ended.
         reason: Reason,
     },
@@ -46,7 +48,7 @@ pub enum Event<'a> {
     /// [`Refusal::Duplicate`].
     Refused {
         /// The other node. If this node refuses, the id that the other side claims.
-        peer: u64,
+        peer: NodeId,
         /// True if the peer refused this node, false if this node refused the peer.
         by_peer: bool,
         /// The reason, and what to do about it.
@@ -56,7 +58,7 @@ pub enum Event<'a> {
     /// checksum.
     Frame {
         /// The sender's node id.
-        peer: u64,
+        peer: NodeId,
         /// The kind passed to `send`.
         kind: u8,
         /// The group passed to `send`.

@@ -379,7 +379,7 @@ impl<B: FrameBody> Net<B> {
         if let Some(suppressed) = self.log_limiter.allow(self.now, ()) {
             tracing::warn!(
                 target: LOG_TARGET,
-                node = self.config.node_id,
+                node = self.config.node_id.0,
                 %error,
                 suppressed,
                 "cannot accept connections: raise the limit of open files"

@@ -5,6 +5,8 @@
 //! A note travels in the hello. So it counts only once the guard has accepted the other side, and a
 //! node that shows none is told nothing but the refusal.
 
+use ringraft_session::NodeId;
+
 use crate::body::FrameBody;
 use crate::conn::{Conn, State};
 use crate::event::{Foreign, Reason};
@@ -34,7 +36,7 @@ impl<B: FrameBody> Net<B> {
 
     /// Takes the id of a node that has dialed this one in place of another, and its refusal. Those
     /// that exchange notes come by [`next_foreign`](Self::next_foreign).
-    pub fn next_misdial(&mut self) -> Option<(u64, Refusal)> {
+    pub fn next_misdial(&mut self) -> Option<(NodeId, Refusal)> {
         self.misdials.pop_front()
     }
 
@@ -73,7 +75,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// The connected peers, each with the uid that it has named last.
-    pub fn peer_uids(&self) -> impl Iterator<Item = (u64, ClusterUid)> {
+    pub fn peer_uids(&self) -> impl Iterator<Item = (NodeId, ClusterUid)> {
         let connected = self.peers.iter().filter(|peer| peer.up);
         connected.map(|peer| (peer.id, peer.uid))
     }

@@ -16,6 +16,8 @@
 
 use std::fmt;
 
+use ringraft_session::NodeId;
+
 use crate::frame::{Frame, Label, u32_at, u64_at};
 use crate::uid::ClusterUid;
 
@@ -88,9 +90,9 @@ pub(crate) struct Hello {
     pub(crate) oldest: u16,
     pub(crate) cluster: u64,
     pub(crate) uid: ClusterUid,
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// The node it intends to reach.
-    pub(crate) target: u64,
+    pub(crate) target: NodeId,
     /// The random number of the process, drawn at its start.
     pub(crate) nonce: u64,
     /// How it protects the connection: 0 not at all, 1 with a shared key, 2 with TLS.
@@ -113,7 +115,8 @@ impl Hello {
         let has_uid = self.uid.anchor().is_some();
         bytes.extend_from_slice(&(u16::from(has_uid) * HAS_UID).to_le_bytes());
         bytes.extend_from_slice(&(self.note.len() as u16).to_le_bytes());
-        for value in [self.cluster, self.node, self.target, self.nonce] {
+        let (node, target) = (self.node.to_u64(), self.target.to_u64());
+        for value in [self.cluster, node, target, self.nonce] {
             bytes.extend_from_slice(&value.to_le_bytes());
         }
         bytes.extend_from_slice(&self.guard.to_le_bytes());
@@ -127,7 +130,8 @@ impl Hello {
         bytes
     }
 
-    /// `None` if the frame is not a valid hello with this label.
+    /// `None` if the frame is not a valid hello with this label. An id above `u32::MAX` makes any
+    /// hello invalid, and only a client may give its own id as 0.
     pub(crate) fn decode(frame: &Frame<'_>, label: Label) -> Option<Self> {
         let head = frame.head;
         if frame.label != label || head.len() < HELLO_BYTES || &head[..8] != MAGIC {
@@ -141,13 +145,18 @@ impl Hello {
             .unwrap_or_default();
         let uid = rest.first_chunk().filter(|_| flags as u16 & HAS_UID != 0);
         let address = std::str::from_utf8(address).ok()?;
+        let node = NodeId::from_u64(u64_at(head, 24))?;
+        let target = NodeId::from_u64(u64_at(head, 32))?;
+        if label == HELLO && node == NodeId::NONE {
+            return None;
+        }
         is_address(address).then(|| Self {
             version: versions as u16,
             oldest: (versions >> 16) as u16,
             cluster: u64_at(head, 16),
             uid: ClusterUid(uid.copied().map_or(0, u64::from_le_bytes)),
-            node: u64_at(head, 24),
-            target: u64_at(head, 32),
+            node,
+            target,
             nonce: u64_at(head, 40),
             guard: guard as u16,
             guard_nonce: head[52..HELLO_BYTES].try_into().expect("32 bytes"),
@@ -188,31 +197,31 @@ pub enum Refusal {
     /// Two processes use the same node id, or an address leads a node back to itself.
     OwnId {
         /// The node id of both sides.
-        node: u64,
+        node: NodeId,
     },
     /// The address leads to a different node than configured.
     WrongNode {
         /// The node reached, if the dialed side refuses; the node expected, if the dialing side
         /// does.
-        ours: u64,
+        ours: NodeId,
         /// The node expected, if the dialed side refuses; the node reached, if the dialing side
         /// does.
-        theirs: u64,
+        theirs: NodeId,
     },
     /// The refusing node does not list the refused one, and is connected to as many unlisted nodes
     /// as it accepts.
     TooManyUnlisted {
         /// The refusing node.
-        ours: u64,
+        ours: NodeId,
         /// The refused node.
-        theirs: u64,
+        theirs: NodeId,
     },
     /// Both sides dialed at the same time, and the connection dialed by the smaller id is kept.
     Direction {
         /// The refusing node.
-        ours: u64,
+        ours: NodeId,
         /// The refused node.
-        theirs: u64,
+        theirs: NodeId,
     },
     /// Two running processes use the same node id. The one that started to connect last is kept,
     /// unless the owner of the network contests it, or protects the other.
@@ -233,16 +242,16 @@ pub enum Refusal {
     /// for a client.
     Name {
         /// The refusing node.
-        ours: u64,
-        /// The node that the refused side claims to be; 0 for a client.
-        theirs: u64,
+        ours: NodeId,
+        /// The node that the refused side claims to be; `NodeId::NONE` for a client.
+        theirs: NodeId,
     },
     /// The refused side has no guard, is on no member's machine, and has not proved to be a member.
     Stranger {
         /// The refusing node.
-        ours: u64,
+        ours: NodeId,
         /// The node that the refused side claims to be.
-        theirs: u64,
+        theirs: NodeId,
     },
     /// The two sides belong to different clusters with the same name.
     Uid {
@@ -263,14 +272,14 @@ impl Refusal {
         let (code, ours, theirs) = match *self {
             Self::Version { ours, theirs } => (1, ours, theirs),
             Self::Cluster { ours, theirs } => (2, ours, theirs),
-            Self::OwnId { node } => (3, node, node),
-            Self::WrongNode { ours, theirs } => (4, ours, theirs),
-            Self::TooManyUnlisted { ours, theirs } => (5, ours, theirs),
-            Self::Direction { ours, theirs } => (6, ours, theirs),
+            Self::OwnId { node } => (3, node.to_u64(), node.to_u64()),
+            Self::WrongNode { ours, theirs } => (4, ours.to_u64(), theirs.to_u64()),
+            Self::TooManyUnlisted { ours, theirs } => (5, ours.to_u64(), theirs.to_u64()),
+            Self::Direction { ours, theirs } => (6, ours.to_u64(), theirs.to_u64()),
             Self::Duplicate { ours, theirs } => (7, ours, theirs),
             Self::Guard { ours, theirs } => (8, ours, theirs),
-            Self::Name { ours, theirs } => (9, ours, theirs),
-            Self::Stranger { ours, theirs } => (11, ours, theirs),
+            Self::Name { ours, theirs } => (9, ours.to_u64(), theirs.to_u64()),
+            Self::Stranger { ours, theirs } => (11, ours.to_u64(), theirs.to_u64()),
             Self::Uid { ours, theirs } => (12, ours, theirs),
             Self::Other { code } => (code, 0, 0),
         };
@@ -287,17 +296,33 @@ impl Refusal {
             return None;
         }
         let (ours, theirs) = (u64_at(frame.head, 1), u64_at(frame.head, 9));
+        let id = NodeId::from_u64;
         Some(match frame.head[0] {
             1 => Self::Version { ours, theirs },
             2 => Self::Cluster { ours, theirs },
-            3 => Self::OwnId { node: theirs },
-            4 => Self::WrongNode { ours, theirs },
-            5 => Self::TooManyUnlisted { ours, theirs },
-            6 => Self::Direction { ours, theirs },
+            3 => Self::OwnId { node: id(theirs)? },
+            4 => Self::WrongNode {
+                ours: id(ours)?,
+                theirs: id(theirs)?,
+            },
+            5 => Self::TooManyUnlisted {
+                ours: id(ours)?,
+                theirs: id(theirs)?,
+            },
+            6 => Self::Direction {
+                ours: id(ours)?,
+                theirs: id(theirs)?,
+            },
             7 => Self::Duplicate { ours, theirs },
             8 => Self::Guard { ours, theirs },
-            9 => Self::Name { ours, theirs },
-            11 => Self::Stranger { ours, theirs },
+            9 => Self::Name {
+                ours: id(ours)?,
+                theirs: id(theirs)?,
+            },
+            11 => Self::Stranger {
+                ours: id(ours)?,
+                theirs: id(theirs)?,
+            },
             12 => Self::Uid { ours, theirs },
             code => Self::Other { code },
         })
@@ -360,7 +385,10 @@ impl fmt::Display for Refusal {
                 guard_name(*theirs),
                 guard_name(*ours)
             ),
-            Self::Name { theirs: 0, .. } => write!(
+            Self::Name {
+                theirs: NodeId::NONE,
+                ..
+            } => write!(
                 f,
                 "the certificate does not name admin.CLUSTER, as that of an administrator must \
                  (with host name verification: its own IP address, or the host of a member)"
@@ -398,9 +426,9 @@ pub(crate) struct Expect {
     pub(crate) uid: ClusterUid,
     /// How this node protects its connections.
     pub(crate) guard: u16,
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// The dialed peer; `None` on the accepting side.
-    pub(crate) dialed: Option<u64>,
+    pub(crate) dialed: Option<NodeId>,
     /// Whether the sender is a peer, or there is room for another unlisted one.
     pub(crate) has_room: bool,
     /// The connected process that keeps the sender of the hello out.
@@ -506,7 +534,7 @@ mod tests {
         cluster: 0xC1,
         uid: ClusterUid(0),
         guard: 0,
-        node: 5,
+        node: NodeId(5),
         dialed: None,
         has_room: true,
         replaced_by: None,
@@ -520,8 +548,8 @@ mod tests {
             oldest: 2,
             cluster: 0xC1,
             uid: ClusterUid(0),
-            node: 3,
-            target: 5,
+            node: NodeId(3),
+            target: NodeId(5),
             nonce: 77,
             guard: 0,
             guard_nonce: [0; 32],
@@ -545,13 +573,33 @@ mod tests {
         assert_eq!(hex, expected);
     }
 
+    /// A hello has 64 bits for an id, and a node's id only 32.
+    #[test]
+    fn a_wide_id_does_not_pass_for_a_node() {
+        let decode = |label, (node, target): (u64, u64)| {
+            let mut head = node_3().encode();
+            head[24..32].copy_from_slice(&node.to_le_bytes());
+            head[32..40].copy_from_slice(&target.to_le_bytes());
+            let (head, body) = (&head[..], &[][..]);
+            Hello::decode(&Frame { label, head, body }, label)
+        };
+        for label in [HELLO, CLIENT_HELLO, CHANNEL_HELLO] {
+            assert_eq!(decode(label, (3, 5)), Some(node_3()));
+            for ids in [(1 << 32 | 3, 5), (1 << 63 | 3, 5), (3, 1 << 32 | 5)] {
+                assert_eq!(decode(label, ids), None, "{ids:?}");
+            }
+            let is_accepted = decode(label, (0, 5)).is_some();
+            assert_eq!(is_accepted, label != HELLO, "only a client has the id 0");
+        }
+    }
+
     /// A change to a valid hello and to what is expected, and the resulting refusal.
     type Case = (fn(&mut Hello), fn(&mut Expect), Refusal);
 
     #[test]
     fn each_failed_check_has_its_own_refusal() {
         assert_eq!(check(&node_3(), &HERE), Ok(()));
-        let (ours, theirs) = (5, 3);
+        let (ours, theirs) = (NodeId(5), NodeId(3));
         let table: &[Case] = &[
             (
                 |hello| (hello.version, hello.oldest) = (9, 3),
@@ -576,16 +624,26 @@ mod tests {
                 |_| {},
                 Refusal::Guard { ours: 0, theirs: 2 },
             ),
-            (|hello| hello.node = 5, |_| {}, Refusal::OwnId { node: 5 }),
             (
-                |hello| hello.target = 4,
+                |hello| hello.node = NodeId(5),
                 |_| {},
-                Refusal::WrongNode { ours: 5, theirs: 4 },
+                Refusal::OwnId { node: NodeId(5) },
+            ),
+            (
+                |hello| hello.target = NodeId(4),
+                |_| {},
+                Refusal::WrongNode {
+                    ours: NodeId(5),
+                    theirs: NodeId(4),
+                },
             ),
             (
                 |_| {},
-                |expect| expect.dialed = Some(7),
-                Refusal::WrongNode { ours: 7, theirs: 3 },
+                |expect| expect.dialed = Some(NodeId(7)),
+                Refusal::WrongNode {
+                    ours: NodeId(7),
+                    theirs: NodeId(3),
+                },
             ),
             (
                 |_| {},
@@ -601,9 +659,12 @@ mod tests {
                 },
             ),
             (
-                |hello| hello.node = 8,
+                |hello| hello.node = NodeId(8),
                 |expect| expect.crosses = true,
-                Refusal::Direction { ours: 5, theirs: 8 },
+                Refusal::Direction {
+                    ours: NodeId(5),
+                    theirs: NodeId(8),
+                },
             ),
         ];
         for (change, expect_change, refusal) in table {
@@ -621,7 +682,7 @@ mod tests {
             ..HERE
         };
         let node_8 = Hello {
-            node: 8,
+            node: NodeId(8),
             ..node_3()
         };
         assert_eq!(check(&node_8, &HERE), Ok(()));
@@ -632,7 +693,10 @@ mod tests {
         );
         assert_eq!(
             check(&node_8, &crossing),
-            Err(Refusal::Direction { ours: 5, theirs: 8 })
+            Err(Refusal::Direction {
+                ours: NodeId(5),
+                theirs: NodeId(8)
+            })
         );
     }
 
@@ -682,9 +746,10 @@ mod tests {
     proptest! {
         #[test]
         fn hellos_round_trip(
-            version: u16, oldest: u16, cluster: u64, uid: u64, node: u64, target: u64, nonce: u64,
+            version: u16, oldest: u16, cluster: u64, uid: u64, node in 1_u32.., target: u32, nonce: u64,
             guard: u16, guard_nonce: [u8; 32], address in "([a-z0-9.-]{1,249}:[0-9]{1,4})?",
         ) {
+            let (node, target) = (NodeId(node), NodeId(target));
             let hello = Hello { note: Vec::new(), uid: ClusterUid(uid),
                 version, oldest, cluster, node, target, nonce, guard, guard_nonce, address,
             };

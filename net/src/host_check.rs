@@ -4,14 +4,16 @@
 //! resolve to the IP address of the connection. A client may use the certificate of any listed
 //! node. The IP address of the connection always counts.
 
+use ringraft_session::NodeId;
+
 use crate::body::FrameBody;
 use crate::conn::Conn;
 use crate::net::Net;
 
 impl<B: FrameBody> Net<B> {
     /// Whether the certificate on a connection may belong to the node `id`, which has declared
-    /// this address. The id 0 stands for a client. `None` while that address is looked up.
-    pub(crate) fn is_certified(&mut self, conn: &Conn, id: u64, declared: &str) -> Option<bool> {
+    /// this address. `NodeId::NONE` stands for a client. `None` while that address is looked up.
+    pub(crate) fn is_certified(&mut self, conn: &Conn, id: NodeId, declared: &str) -> Option<bool> {
         if !conn.stream.is_named(id) {
             return Some(false);
         }
@@ -27,7 +29,7 @@ impl<B: FrameBody> Net<B> {
         if names(&ip.to_string()) {
             return Some(true);
         }
-        if id == 0 {
+        if id == NodeId::NONE {
             let listed = self.peers.iter().filter(|peer| peer.listed);
             let mut addresses = listed
                 .map(|peer| &peer.address.name)

@@ -3,6 +3,8 @@
 
 use std::io::IoSlice;
 
+use ringraft_session::NodeId;
+
 use crate::body::FrameBody;
 use crate::client::Client;
 use crate::conn::{Conn, State};
@@ -19,7 +21,7 @@ use crate::send_queue::Lane;
 use crate::stream::TLS_HANDSHAKE;
 
 impl<B: FrameBody> Net<B> {
-    pub(crate) fn hello_to(&self, target: u64, guard: &Loaded) -> Hello {
+    pub(crate) fn hello_to(&self, target: NodeId, guard: &Loaded) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,
             oldest: OLDEST_PROTOCOL_VERSION,
@@ -32,14 +34,14 @@ impl<B: FrameBody> Net<B> {
             guard_nonce: guard.nonce(),
             address: self.config.address.clone(),
             note: match target {
-                0 => Vec::new(), // A client.
+                NodeId::NONE => Vec::new(), // A client.
                 _ => self.note.clone(),
             },
         }
     }
 
     /// Sends the hello after a successful connect.
-    pub(crate) fn start_handshake(&mut self, conn: &mut Conn, peer: u64) {
+    pub(crate) fn start_handshake(&mut self, conn: &mut Conn, peer: NodeId) {
         let guard = self.config.guard.for_dialing();
         conn.state = State::HelloSent { peer };
         conn.stream.dialed(&guard);
@@ -60,7 +62,7 @@ impl<B: FrameBody> Net<B> {
         }
     }
 
-    fn queue_hello(&mut self, to: u64, hello: &[u8]) {
+    fn queue_hello(&mut self, to: NodeId, hello: &[u8]) {
         let peer = find(&mut self.peers, to).expect("removing a peer closes its connection");
         peer.queue.clear();
         peer.queue
@@ -69,7 +71,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// Answers the hello of a node that is accepted.
-    pub(crate) fn answer_hello(&mut self, conn: &mut Conn, to: u64) {
+    pub(crate) fn answer_hello(&mut self, conn: &mut Conn, to: NodeId) {
         let hello = self.hello_to(to, &conn.guard).encode();
         self.queue_hello(to, &hello);
         if let Some(exchange) = &mut conn.exchange {
@@ -167,7 +169,7 @@ impl<B: FrameBody> Net<B> {
             self.refuse(key, conn, hello.node, refusal);
             return Ok(());
         }
-        let id = if is_client { 0 } else { hello.node };
+        let id = if is_client { NodeId::NONE } else { hello.node };
         // The poll cannot wait for a lookup. The node dials again.
         let is_certified = self.is_certified(conn, id, &hello.address);
         if !is_certified.ok_or(Reason::Unresolved)? {
@@ -216,7 +218,7 @@ impl<B: FrameBody> Net<B> {
             _ => return Err(reason),
         };
         conn.stream.end_tls();
-        self.refuse(key, conn, 0, Refusal::Guard { ours, theirs });
+        self.refuse(key, conn, NodeId::NONE, Refusal::Guard { ours, theirs });
         Ok(())
     }
 
@@ -228,13 +230,13 @@ impl<B: FrameBody> Net<B> {
         match self.greet(*conn) {
             Ok(client) => self.clients.push_back(client),
             Err(error) => {
-                tracing::debug!(target: LOG_TARGET, node = self.config.node_id, %error, "client lost")
+                tracing::debug!(target: LOG_TARGET, node = self.config.node_id.0, %error, "client lost")
             }
         }
     }
 
     fn greet(&self, mut conn: Conn) -> std::io::Result<Client> {
-        let hello = self.hello_to(0, &conn.guard).encode();
+        let hello = self.hello_to(NodeId::NONE, &conn.guard).encode();
         let proof = conn
             .exchange
             .as_mut()

@@ -38,27 +38,28 @@
 //! use std::net::TcpListener;
 //! use std::time::Instant;
 //! use net::{Config, Event, Lane, Net};
+//! use ringraft_session::NodeId;
 //!
 //! # fn main() -> std::io::Result<()> {
 //! let (one, two) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
-//! let addresses = [(1, one.local_addr()?), (2, two.local_addr()?)];
-//! let mut one: Net<Vec<u8>> = Net::new(Config::new(7, 1, 100), one)?;
-//! let mut two: Net<Vec<u8>> = Net::new(Config::new(7, 2, 200), two)?;
+//! let addresses = [(NodeId(1), one.local_addr()?), (NodeId(2), two.local_addr()?)];
+//! let mut one: Net<Vec<u8>> = Net::new(Config::new(7, NodeId(1), 100), one)?;
+//! let mut two: Net<Vec<u8>> = Net::new(Config::new(7, NodeId(2), 200), two)?;
 //! one.set_peers(&addresses);
 //! two.set_peers(&addresses);
 //! let mut received = Vec::new();
 //! while received.is_empty() {
 //!     let mut up = false;
 //!     one.poll(Instant::now(), Some(std::time::Duration::from_millis(1)), &mut |event| {
-//!         up |= matches!(event, Event::Up { peer: 2, .. });
+//!         up |= matches!(event, Event::Up { peer: NodeId(2), .. });
 //!     })?;
 //!     if up {
 //!         let body = Some(b"hello".to_vec());
-//!         one.send(2, Lane::Small, 1, 0, b"to all", body).expect("it has just come up");
+//!         one.send(NodeId(2), Lane::Small, 1, 0, b"to all", body).expect("it has just come up");
 //!         one.flush();
 //!     }
 //!     two.poll(Instant::now(), Some(std::time::Duration::from_millis(1)), &mut |event| {
-//!         if let Event::Frame { peer: 1, head: b"to all", body, .. } = event {
+//!         if let Event::Frame { peer: NodeId(1), head: b"to all", body, .. } = event {
 //!             received.extend_from_slice(body);
 //!         }
 //!     })?;

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mio::Interest;
+use ringraft_session::NodeId;
 
 use crate::body::FrameBody;
 use crate::conn::{Conn, State};
@@ -32,7 +33,7 @@ impl<B: FrameBody> Net<B> {
     /// The process that is connected as this peer may be a second one with its id. If the one that
     /// it has replaced still runs, that one gets the connection back when it dials. So does one at
     /// the listed address, which is dialed.
-    pub fn contest(&mut self, id: u64) {
+    pub fn contest(&mut self, id: NodeId) {
         if let Some(peer) = find(&mut self.peers, id) {
             peer.is_contested = true;
         }
@@ -40,7 +41,7 @@ impl<B: FrameBody> Net<B> {
 
     /// Whether the process that is connected as this peer is at its right address. While it is, one
     /// that declares another address is refused. Each new connection begins without that.
-    pub fn protect(&mut self, id: u64, is_protected: bool) {
+    pub fn protect(&mut self, id: NodeId, is_protected: bool) {
         if let Some(peer) = find(&mut self.peers, id) {
             peer.is_protected = is_protected;
         }
@@ -133,7 +134,7 @@ impl<B: FrameBody> Net<B> {
 
     /// Whether a hello from this peer may arrive on a connection that the peer has given up, or
     /// will give up. See [`Net::establish`].
-    pub(crate) fn may_cross(&self, id: u64) -> bool {
+    pub(crate) fn may_cross(&self, id: NodeId) -> bool {
         let at = self.peers.binary_search_by_key(&id, |peer| peer.id);
         let key = at.ok().and_then(|at| self.peers[at].conn);
         let conn = key.and_then(|key| self.conns.at(key.index));
@@ -235,8 +236,8 @@ impl<B: FrameBody> Net<B> {
             let node = self.config.node_id;
             tracing::info!(
                 target: LOG_TARGET,
-                node,
-                peer = id,
+                node = node.0,
+                peer = id.0,
                 remote = %conn.remote,
                 nonce = format_args!("{nonce:#x}"),
                 listed = peer.listed,
@@ -248,7 +249,13 @@ impl<B: FrameBody> Net<B> {
 
     /// Refuses the other side with a reason, and detaches the connection from its peer. The claimed
     /// node id `claimed_id` proves nothing, so an existing connection of that peer is left alone.
-    pub(crate) fn refuse(&mut self, key: Key, conn: &mut Conn, claimed_id: u64, refusal: Refusal) {
+    pub(crate) fn refuse(
+        &mut self,
+        key: Key,
+        conn: &mut Conn,
+        claimed_id: NodeId,
+        refusal: Refusal,
+    ) {
         let dialed = conn.peer();
         conn.refuse(&refusal, self.now);
         self.wake_by(self.now + self.config.hello_timeout);
@@ -256,7 +263,7 @@ impl<B: FrameBody> Net<B> {
         if let Some(peer) = dialed {
             self.connection_lost(key, peer, conn, reason);
         } else if reason.is_crossing() {
-            tracing::debug!(target: LOG_TARGET, node = self.config.node_id, peer = claimed_id, %reason, "peer not connected");
+            tracing::debug!(target: LOG_TARGET, node = self.config.node_id.0, peer = claimed_id.0, %reason, "peer not connected");
         } else if let Some(peer) = find(&mut self.peers, claimed_id) {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             // While the peer is connected, this is another process.
@@ -279,7 +286,7 @@ impl<B: FrameBody> Net<B> {
                 let (node, remote) = (self.config.node_id, conn.remote);
                 let kept = peer.conn.and_then(|key| self.conns.at(key.index));
                 let kept = kept.map(|(_, conn)| tracing::field::display(conn.remote));
-                tracing::warn!(target: LOG_TARGET, node, peer = claimed_id, %remote, kept, %reason, suppressed, "peer refused");
+                tracing::warn!(target: LOG_TARGET, node = node.0, peer = claimed_id.0, %remote, kept, %reason, suppressed, "peer refused");
             }
         } else {
             self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -322,7 +329,7 @@ impl<B: FrameBody> Net<B> {
             (State::Draining, None) => {}
             // An applicant leaves when this node's own dial has reached it.
             (State::Applying, None) => {
-                tracing::debug!(target: LOG_TARGET, node = self.config.node_id, remote = %conn.remote, %reason, "applicant left");
+                tracing::debug!(target: LOG_TARGET, node = self.config.node_id.0, remote = %conn.remote, %reason, "applicant left");
             }
             (_, None) => {
                 self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -332,7 +339,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// Detaches a closed connection or failed attempt from its peer.
-    fn connection_lost(&mut self, key: Key, id: u64, conn: &Conn, reason: Reason) {
+    fn connection_lost(&mut self, key: Key, id: NodeId, conn: &Conn, reason: Reason) {
         let peer = find(&mut self.peers, id).expect("removing a peer closes its connection");
         if peer.search.take_if(|search| *search == key).is_some() {
             return self.schedule_redial(id, reason);
@@ -362,19 +369,19 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// Gives up the second connection of a peer. Closing its socket removes it from the poll.
-    pub(crate) fn end_search(&mut self, id: u64) {
+    pub(crate) fn end_search(&mut self, id: NodeId) {
         if let Some(key) = find(&mut self.peers, id).and_then(|peer| peer.search.take()) {
             self.conns.remove(key);
         }
     }
 
     /// Records why the peer is not connected, and schedules the next dial.
-    fn schedule_redial(&mut self, id: u64, reason: Reason) {
+    fn schedule_redial(&mut self, id: NodeId, reason: Reason) {
         let (node, now, start) = (self.config.node_id, self.now, self.dial_delay(id));
         let peer = find(&mut self.peers, id).expect("removing a peer closes its connection");
         if peer.up {
             let addr = &peer.address;
-            tracing::debug!(target: LOG_TARGET, node, peer = id, %addr, %reason, "peer not found at its address");
+            tracing::debug!(target: LOG_TARGET, node = node.0, peer = id.0, %addr, %reason, "peer not found at its address");
             return; // `tick_up` schedules the next search.
         }
         peer.stats.drops += 1;
@@ -399,15 +406,15 @@ impl<B: FrameBody> Net<B> {
         peer.dial_at = (!peer.address.name.is_empty()).then_some(again);
         let may_start = now < peer.lost_at + START_TIME;
         if reason.is_crossing() || may_start && reason.is_unreachable() {
-            tracing::debug!(target: LOG_TARGET, node, peer = id, %reason, "peer not connected");
+            tracing::debug!(target: LOG_TARGET, node = node.0, peer = id.0, %reason, "peer not connected");
         } else if reason.is_expected() || may_start && reason == Reason::Closed {
             if let Some(suppressed) = peer.log_limiter.allow(now, ()) {
-                tracing::info!(target: LOG_TARGET, node, peer = id, %reason, suppressed, "peer disconnected");
+                tracing::info!(target: LOG_TARGET, node = node.0, peer = id.0, %reason, suppressed, "peer disconnected");
             }
         } else if let Some(suppressed) = peer.log_limiter.allow_about(now, (), reason, MAX_REASONS)
         {
             let addr = &peer.address;
-            tracing::warn!(target: LOG_TARGET, node, peer = id, %addr, %reason, suppressed, "peer not connected");
+            tracing::warn!(target: LOG_TARGET, node = node.0, peer = id.0, %addr, %reason, suppressed, "peer not connected");
         }
         self.wake_by(again);
     }
@@ -419,7 +426,7 @@ impl<B: FrameBody> Net<B> {
             .allow_about(self.now, (), reason, MAX_REASONS)
         {
             let (node, remote) = (self.config.node_id, conn.remote);
-            tracing::warn!(target: LOG_TARGET, node, %remote, %reason, suppressed, "unidentified connection closed");
+            tracing::warn!(target: LOG_TARGET, node = node.0, %remote, %reason, suppressed, "unidentified connection closed");
         }
     }
 
@@ -492,7 +499,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// Sends a ping if the connection is idle, and closes it if it is stalled.
-    fn tick_up(&mut self, key: Key, id: u64) {
+    fn tick_up(&mut self, key: Key, id: NodeId) {
         let (now, stall) = (self.now, self.config.stall_timeout);
         let conn = self
             .conns

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};
+use ringraft_session::NodeId;
 
 use crate::allowlist::Allowlist;
 use crate::body::FrameBody;
@@ -38,21 +39,21 @@ const EVENTS: usize = 256;
 #[derive(Debug)]
 pub(crate) enum Notice {
     Up {
-        peer: u64,
+        peer: NodeId,
         nonce: u64,
     },
     Down {
-        peer: u64,
+        peer: NodeId,
         reason: Reason,
     },
     Refused {
-        peer: u64,
+        peer: NodeId,
         by_peer: bool,
         refusal: Refusal,
     },
     /// A frame that came while its sender was an applicant.
     Frame {
-        peer: u64,
+        peer: NodeId,
         label: Label,
         head: Vec<u8>,
     },
@@ -93,7 +94,7 @@ pub struct Net<B> {
     /// Contacts with nodes of other clusters that the owner has not taken yet.
     pub(crate) foreign: VecDeque<Foreign>,
     /// The ids of nodes that have dialed this one in place of another, and their refusals.
-    pub(crate) misdials: VecDeque<(u64, Refusal)>,
+    pub(crate) misdials: VecDeque<(NodeId, Refusal)>,
     pub(crate) declared_names: DeclaredNames,
     pub(crate) allowlist: Allowlist,
     /// Applicants have sent frames since the last [`Net::vet`].
@@ -188,7 +189,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// Like [`Net::set_named_peers`], with addresses instead of host names.
-    pub fn set_peers(&mut self, list: &[(u64, SocketAddr)]) {
+    pub fn set_peers(&mut self, list: &[(NodeId, SocketAddr)]) {
         let list: Vec<_> = list
             .iter()
             .map(|(id, addr)| (*id, addr.to_string()))
@@ -204,7 +205,7 @@ impl<B: FrameBody> Net<B> {
     ///
     /// A connected peer that is no longer listed stays connected, like any node of the cluster that
     /// is not listed: the other side may still need the connection, and would dial again at once.
-    pub fn set_named_peers(&mut self, list: &[(u64, String)]) {
+    pub fn set_named_peers(&mut self, list: &[(NodeId, String)]) {
         self.allowlist
             .set_peers(list.iter().map(|(_, name)| name.as_str()));
         let mut gone = Vec::new();
@@ -292,7 +293,7 @@ impl<B: FrameBody> Net<B> {
     /// If `kind` is [`FIRST_RESERVED_KIND`] or above.
     pub fn send(
         &mut self,
-        to: u64,
+        to: NodeId,
         lane: Lane,
         kind: u8,
         group: u32,
@@ -312,7 +313,7 @@ impl<B: FrameBody> Net<B> {
     /// If nothing was queued. The body is dropped.
     pub fn send_covered(
         &mut self,
-        to: u64,
+        to: NodeId,
         lane: Lane,
         kind: u8,
         group: u32,
@@ -333,7 +334,7 @@ impl<B: FrameBody> Net<B> {
 
     fn queue(
         &mut self,
-        to: u64,
+        to: NodeId,
         lane: Lane,
         label: Label,
         head: &[u8],
@@ -373,14 +374,14 @@ impl<B: FrameBody> Net<B> {
 
     /// The longest frame, header and head included, that the bulk lane to this peer accepts now. 0
     /// if the peer is not connected.
-    pub fn room(&self, to: u64) -> usize {
+    pub fn room(&self, to: NodeId) -> usize {
         self.peer(to)
             .filter(|peer| peer.up)
             .map_or(0, |peer| peer.queue.bulk_room())
     }
 
     /// The bytes on the bulk lane to this peer; `usize::MAX` if the lane takes no further frame.
-    pub fn bulk_bytes(&self, to: u64) -> usize {
+    pub fn bulk_bytes(&self, to: NodeId) -> usize {
         match self.peer(to).map(|peer| peer.queue.bulk_room()) {
             None => 0,
             Some(0) => usize::MAX,
@@ -389,7 +390,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// The number of frames that have come from this peer, and the bytes of the next one so far.
-    pub fn received(&self, from: u64) -> (u64, usize) {
+    pub fn received(&self, from: NodeId) -> (u64, usize) {
         let Some(peer) = self.peer(from) else {
             return (0, 0);
         };
@@ -404,12 +405,12 @@ impl<B: FrameBody> Net<B> {
 
     /// Whether the peer is connected. Its `Up` event has been delivered, or will be at the next
     /// poll.
-    pub fn connected(&self, to: u64) -> bool {
+    pub fn connected(&self, to: NodeId) -> bool {
         self.peer(to).is_some_and(|peer| peer.up)
     }
 
     /// Statistics of a peer. `None` if the node is not a peer.
-    pub fn stats(&self, of: u64) -> Option<Stats> {
+    pub fn stats(&self, of: NodeId) -> Option<Stats> {
         self.peer(of).map(|peer| Stats {
             up: peer.up,
             nonce: peer.nonce,
@@ -460,7 +461,7 @@ impl<B: FrameBody> Net<B> {
 
     /// How long this node waits before it dials the peer, which gives a smaller id time to dial
     /// first.
-    pub(crate) fn dial_delay(&self, id: u64) -> Duration {
+    pub(crate) fn dial_delay(&self, id: NodeId) -> Duration {
         if self.config.node_id < id {
             Duration::ZERO
         } else {
@@ -468,18 +469,18 @@ impl<B: FrameBody> Net<B> {
         }
     }
 
-    pub(crate) fn peer(&self, id: u64) -> Option<&Peer<B>> {
+    pub(crate) fn peer(&self, id: NodeId) -> Option<&Peer<B>> {
         let at = self.peers.binary_search_by_key(&id, |peer| peer.id).ok()?;
         Some(&self.peers[at])
     }
 
-    pub(crate) fn remove_peer(&mut self, id: u64) {
+    pub(crate) fn remove_peer(&mut self, id: NodeId) {
         self.disconnect(id, Reason::Removed);
         self.peers.retain(|peer| peer.id != id);
     }
 
     /// Closes the connection of a peer, in whatever state it is.
-    pub(crate) fn disconnect(&mut self, id: u64, reason: Reason) {
+    pub(crate) fn disconnect(&mut self, id: NodeId, reason: Reason) {
         if let Some(key) = self.peer(id).and_then(|peer| peer.conn) {
             self.close(key, reason);
         }
@@ -488,7 +489,7 @@ impl<B: FrameBody> Net<B> {
 
 /// Finds the peer with this id. A function of the list alone, so that the caller can borrow the
 /// rest of the network at the same time.
-pub(crate) fn find<B>(peers: &mut [Peer<B>], id: u64) -> Option<&mut Peer<B>> {
+pub(crate) fn find<B>(peers: &mut [Peer<B>], id: NodeId) -> Option<&mut Peer<B>> {
     let at = peers.binary_search_by_key(&id, |peer| peer.id).ok()?;
     Some(&mut peers[at])
 }

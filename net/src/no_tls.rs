@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
 
+use ringraft_session::NodeId;
+
 use crate::body::RawSlice;
 use crate::secrets::GuardError;
 
@@ -66,7 +68,7 @@ impl Session {
         match self.0 {}
     }
 
-    pub(crate) fn is_named(&self, _: u64) -> bool {
+    pub(crate) fn is_named(&self, _: NodeId) -> bool {
         match self.0 {}
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
+
 use crate::body::FrameBody;
 use crate::config::Config;
 use crate::conns::Key;
@@ -21,7 +23,7 @@ const MAX_REPLACED: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Peer<B> {
-    pub(crate) id: u64,
+    pub(crate) id: NodeId,
     pub(crate) address: PeerAddress,
     /// Whether the peer is in the list of peers. Unlisted peers have introduced themselves by their
     /// hello.
@@ -73,7 +75,7 @@ pub(crate) struct Peer<B> {
 }
 
 impl<B: FrameBody> Peer<B> {
-    pub(crate) fn new(id: u64, address: PeerAddress, dial_at: Instant, config: &Config) -> Self {
+    pub(crate) fn new(id: NodeId, address: PeerAddress, dial_at: Instant, config: &Config) -> Self {
         Self {
             id,
             address,
@@ -201,7 +203,7 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_limit_and_vary() {
-        let config = Config::new(1, 1, 1);
+        let config = Config::new(1, NodeId(1), 1);
         let (mut backoff, mut random) = (Backoff::default(), Random(7));
         for doubled in [10, 20, 40, 80, 160, 320, 500, 500, 500] {
             let (pause, whole) = (

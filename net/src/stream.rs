@@ -6,6 +6,7 @@
 use std::io::{self, IoSlice, Read};
 
 use mio::net::TcpStream;
+use ringraft_session::NodeId;
 
 use crate::body::RawSlice;
 use crate::event::TlsProblem;
@@ -181,8 +182,9 @@ impl Stream {
         self.tls.as_ref()?.certificate()
     }
 
-    /// Whether the certificate of the other side may be this node's; 0 stands for a client.
-    pub(crate) fn is_named(&self, node: u64) -> bool {
+    /// Whether the certificate of the other side may be this node's. `NodeId::NONE` stands for a
+    /// client.
+    pub(crate) fn is_named(&self, node: NodeId) -> bool {
         self.tls.as_ref().is_none_or(|tls| tls.is_named(node))
     }
 

@@ -9,6 +9,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ringraft_session::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
@@ -463,15 +464,16 @@ impl Session {
         certificates.first().map(|certificate| &**certificate)
     }
 
-    /// Whether the other side's certificate may be that of this node; 0 stands for a client.
-    pub(crate) fn is_named(&self, node: u64) -> bool {
+    /// Whether the other side's certificate may be that of this node. `NodeId::NONE` stands for a
+    /// client.
+    pub(crate) fn is_named(&self, node: NodeId) -> bool {
         let Some(cluster) = &self.cluster else {
             return true;
         };
         let certificate = self.connection.peer_certificates();
         let certificate = certificate.and_then(<[_]>::first);
         let certificate = certificate.and_then(|found| ParsedCertificate::try_from(found).ok());
-        let valid = certificate.zip(name_of(node, cluster));
+        let valid = certificate.zip(name_of(node.to_u64(), cluster));
         valid.is_some_and(|(found, name)| verify_server_name(&found, &name).is_ok())
     }
 }

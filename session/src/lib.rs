@@ -72,6 +72,7 @@
 mod answer;
 mod lease;
 mod limits;
+mod node_id;
 mod position;
 mod request;
 mod tracker;
@@ -83,6 +84,7 @@ pub use lease::LeaseError;
 #[doc(hidden)]
 pub use lease::{keep_alive_interval, lease_time};
 pub use limits::{MAX_WINDOW, SessionLimits};
+pub use node_id::NodeId;
 #[doc(hidden)]
 pub use position::PositionParts;
 pub use position::{Position, PositionError};

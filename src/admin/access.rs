@@ -36,7 +36,7 @@ impl Node {
     pub fn guard(&self) -> Guard {
         let shared = self.shared();
         let members = shared.report.members.get();
-        let own = members.member(shared.identity.id.0.into());
+        let own = members.member(shared.identity.id);
         let directories = own.into_iter().chain(members.members());
         let directory = directories.map(|it| it.incarnation).find(|it| *it != 0);
         let group = shared.identity.group.into();

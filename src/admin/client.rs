@@ -50,7 +50,7 @@ impl Client {
 
     /// The id of the host.
     pub fn node(&self) -> NodeId {
-        NodeId::from_wide(self.greeting.node)
+        self.greeting.node
     }
 
     /// The id of the host's cluster.

@@ -96,7 +96,7 @@ impl Nodes {
         known.insert(own.0);
         for node in self.groups().into_iter().filter_map(|it| self.get(it)) {
             let peers = node.shared().network.levels.peers();
-            known.extend(peers.into_iter().map(|it| NodeId::from_wide(it).0));
+            known.extend(peers.into_iter().map(|it| it.0));
         }
         known.into_iter().collect()
     }
@@ -348,7 +348,7 @@ impl Session {
             let report = GroupReport {
                 holds: holds.iter().map(ToString::to_string).collect(),
                 named_holds: holds.iter().map(HoldReport::from).collect(),
-                returning: returning.map(|it| NodeId::from_wide(it.id).0).collect(),
+                returning: returning.map(|it| it.id.0).collect(),
                 ..GroupReport::new(group, &status)
             };
             Some(if detail {

@@ -419,7 +419,7 @@ impl GroupConfig {
     }
 
     fn membership(&self) -> Result<Membership, MembershipError> {
-        let roles = self.members.iter().map(|one| (one.id.0.into(), one.votes));
+        let roles = self.members.iter().map(|one| (one.id, one.votes));
         stored(&self.members, founding_number(roles), 0)
     }
 
@@ -466,7 +466,7 @@ pub(crate) fn stored(
         voter: member.votes,
         learner: !member.votes,
         priority: member.priority,
-        ..storage::Member::voter(member.id.0.into(), &member.addr)
+        ..storage::Member::voter(member.id, &member.addr)
     });
     Membership::new(founding, index, members.collect())
 }
@@ -509,7 +509,7 @@ fn problem_of_member(member: &Member, earlier: &[Member]) -> Option<String> {
 }
 
 /// The number of a group that empty directories found with these ids, each with whether it votes.
-fn founding_number(roles: impl Iterator<Item = (u64, bool)>) -> u64 {
+fn founding_number(roles: impl Iterator<Item = (NodeId, bool)>) -> u64 {
     let line = |(id, votes)| format!("{id}{}", if votes { "" } else { "?" });
     let mut lines: Vec<String> = roles.map(line).collect();
     lines.sort();

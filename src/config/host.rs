@@ -121,7 +121,7 @@ impl HostConfig {
 
     /// Checks each option. The directory becomes an absolute path.
     pub(crate) fn checked(mut self) -> Result<Self, StartError> {
-        if self.id.0 == 0 {
+        if self.id == NodeId::NONE {
             refuse("id", "0 is not a node id; ids start at 1")?;
         }
         if let Some(problem) = address_problem(&self.addr) {
@@ -156,7 +156,7 @@ impl HostConfig {
         HostIdentity {
             cluster_id: self.cluster_id().unwrap_or(unnamed),
             cluster_name: self.cluster.clone(),
-            node_id: self.id.0.into(),
+            node_id: self.id,
         }
     }
 

@@ -218,7 +218,7 @@ pub(crate) fn members_of(membership: &Membership) -> Members {
     let list = members.map(|member| Member {
         votes: member.voter || member.outgoing,
         priority: member.priority,
-        ..Member::voter(NodeId::from_wide(member.id), member.address.as_str())
+        ..Member::voter(member.id, member.address.as_str())
     });
     Members {
         index: public_index(membership),

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 
 pub use crate::hooks::repeated::RepeatedCommand;
-use crate::raft::{Core, CoreConfig, EntrySizes, Id, InitialState, Membership, Message, Output};
+use crate::raft::{Core, CoreConfig, EntrySizes, InitialState, Membership, Message, Output};
+use crate::types::NodeId;
 
 struct Fixed;
 
@@ -23,7 +24,7 @@ pub struct Trio {
     leader: usize,
     now_us: u64,
     committed: u64,
-    messages: VecDeque<(usize, u64, Message)>,
+    messages: VecDeque<(usize, NodeId, Message)>,
 }
 
 impl Trio {
@@ -31,11 +32,11 @@ impl Trio {
     pub fn with_leader() -> Self {
         let core = |id| {
             let config = CoreConfig {
-                id: Id(id),
+                id: NodeId(id),
                 election_timeout_us: 1_000_000,
                 heartbeat_us: 100_000,
                 fail_back_us: 60_000_000,
-                seed: id,
+                seed: u64::from(id),
                 max_append_bytes: 256 << 10,
                 max_inflight_messages: 256,
                 max_inflight_bytes: 8 << 20,
@@ -56,11 +57,11 @@ impl Trio {
                 data_loss: None,
                 excluded: false,
                 is_as_restored: false,
-                memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
+                memberships: vec![(0, Membership::of_voters([1, 2, 3].map(NodeId).into()))],
             };
             let mut core = Core::new(config, initial, 0);
             for peer in [1, 2, 3].into_iter().filter(|peer| *peer != id) {
-                core.peer_up(0, Id(peer), &Fixed);
+                core.peer_up(0, NodeId(peer), &Fixed);
             }
             core
         };
@@ -108,7 +109,7 @@ impl Trio {
                         | Output::AppendReceived { write, .. }
                         | Output::AppendTermStart { write, .. } => self.disk(at, write),
                         Output::Send { to, message } => {
-                            self.messages.push_back((at, to.0, message));
+                            self.messages.push_back((at, to, message));
                         }
                         Output::Commit { index } if at == self.leader => self.committed = index,
                         _ => {}
@@ -118,9 +119,9 @@ impl Trio {
             let Some((from, to, message)) = self.messages.pop_front() else {
                 return;
             };
-            self.cores[to as usize - 1].receive(
+            self.cores[to.0 as usize - 1].receive(
                 self.now_us,
-                Id(from as u64 + 1),
+                NodeId(from as u32 + 1),
                 &message,
                 &[],
                 &Fixed,

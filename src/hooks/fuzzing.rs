@@ -4,10 +4,11 @@ use storage::SnapshotPayload;
 use storage::scrub::record_repair::NotFetched;
 
 use crate::raft::{
-    Append, Core, CoreConfig, EntrySizes, Id, InitialState, Membership, Message, Outcome, Output,
+    Append, Core, CoreConfig, EntrySizes, InitialState, Membership, Message, Outcome, Output,
 };
 use crate::state_machine::Checkpoint;
 use crate::state_machine::preamble::Preamble;
+use crate::types::NodeId;
 use crate::wire::member_status::{MEMBER_STATUS, MemberStatus};
 use crate::wire::presence::{self, PresenceFrame};
 use crate::wire::transfer::TransferMessage;
@@ -265,7 +266,7 @@ impl Lone {
     /// A core with six entries of the terms 1 and 3, and a small send window.
     pub fn new() -> Self {
         let config = CoreConfig {
-            id: Id(1),
+            id: NodeId(1),
             election_timeout_us: 1000,
             heartbeat_us: 100,
             fail_back_us: 10_000,
@@ -290,10 +291,10 @@ impl Lone {
             data_loss: None,
             excluded: false,
             is_as_restored: false,
-            memberships: vec![(0, Membership::of_voters([1, 2, 3].map(Id).into()))],
+            memberships: vec![(0, Membership::of_voters([1, 2, 3].map(NodeId).into()))],
         };
         let mut core = Core::new(config, initial, 0);
-        (2..=3).for_each(|peer| core.peer_up(0, Id(peer), &Fixed));
+        (2..=3).for_each(|peer| core.peer_up(0, NodeId(peer), &Fixed));
         Self { core, now_us: 0 }
     }
 
@@ -311,7 +312,7 @@ impl Lone {
 
     /// Receives a message; `spans` are the terms of an append's entries with their first indexes.
     /// False if the head is not that of a message.
-    pub fn receive(&mut self, from: u64, kind: u8, head: &[u8], spans: &[(u64, u64)]) -> bool {
+    pub fn receive(&mut self, from: u32, kind: u8, head: &[u8], spans: &[(u64, u64)]) -> bool {
         let Ok(Frame::Message { mut message, .. }) = wire::decode(kind, head) else {
             return false;
         };
@@ -321,7 +322,7 @@ impl Lone {
             }
         }
         self.core
-            .receive(self.now_us, Id(from), &message, &[], &Fixed);
+            .receive(self.now_us, NodeId(from), &message, &[], &Fixed);
         true
     }
 
@@ -342,11 +343,11 @@ impl Lone {
     }
 
     /// Reports a connection as up or down.
-    pub fn connection(&mut self, peer: u64, up: bool) {
+    pub fn connection(&mut self, peer: u32, up: bool) {
         if up {
-            self.core.peer_up(self.now_us, Id(peer), &Fixed);
+            self.core.peer_up(self.now_us, NodeId(peer), &Fixed);
         } else {
-            self.core.peer_down(self.now_us, Id(peer));
+            self.core.peer_down(self.now_us, NodeId(peer));
         }
     }
 
@@ -355,7 +356,7 @@ impl Lone {
         loop {
             return Some(match self.core.pop_output()? {
                 Output::SaveVote { term, vote, .. } => {
-                    CoreOutput::SaveVote(term, vote.map(|id| id.0))
+                    CoreOutput::SaveVote(term, vote.map(NodeId::to_u64))
                 }
                 Output::Truncate { after, .. } => CoreOutput::Truncate(after),
                 Output::AppendReceived { first, last, .. } => CoreOutput::Append(first, last),
@@ -366,7 +367,7 @@ impl Lone {
                         term,
                         pre: false,
                         granted: true,
-                    } => CoreOutput::Grant(term, to.0),
+                    } => CoreOutput::Grant(term, to.to_u64()),
                     Message::Vote {
                         term, pre: false, ..
                     } => CoreOutput::RequestVotes(term),

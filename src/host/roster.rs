@@ -6,6 +6,7 @@ use storage::{HostDirectory, StorageError};
 
 use crate::admin::Roster;
 use crate::error::StartError;
+use crate::types::NodeId;
 
 /// The longest name of a zone, as for that of a cluster.
 const MAX_ZONE_BYTES: usize = 64;
@@ -37,7 +38,7 @@ impl StoredRoster {
             Err(error) => return Err(error.into()),
         };
         let roster = parsed.unwrap_or_else(|error| {
-            let node = directory.identity().node_id;
+            let node = directory.identity().node_id.0;
             tracing::warn!(node, %error, "roster damaged");
             Roster::default()
         });
@@ -65,7 +66,7 @@ impl StoredRoster {
         let _writing = self.writing.lock();
         let (mut roster, uid) = (self.with(Roster::clone), self.uid.get());
         let node = directory.identity().node_id;
-        let is_listed = roster.hosts().any(|(id, _)| u64::from(id) == node);
+        let is_listed = roster.hosts().any(|(id, _)| NodeId(id) == node);
         let has_groups = || Ok::<_, String>(!directory.groups().map_err(text)?.is_empty());
         let joins = !uid.is_same(theirs.uid()) && !is_listed && !has_groups()?;
         if joins {

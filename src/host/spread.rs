@@ -143,7 +143,7 @@ fn ask(leader: &Node, to: NodeId, index: Index) -> Option<Receiver<bool>> {
     let is_fit = peers.iter().any(|it| it.id == to && it.fit);
     (is_fit && !leader.members().changing).then(|| {
         let token = shared.clock.now_us();
-        let answer = shared.readiness.ask(to.0.into(), token, index);
+        let answer = shared.readiness.ask(to, token, index);
         shared.wake_all();
         answer
     })

@@ -134,9 +134,7 @@ impl Inner {
                 .membership_in_force()?
                 .clone(),
         };
-        members
-            .member(self.config.id.0.into())
-            .filter(|it| it.voter)?;
+        members.member(self.config.id).filter(|it| it.voter)?;
         Some(Seat {
             generation: directory.generation(group).ok()?.number,
             members: members.index,

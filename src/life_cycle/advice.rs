@@ -5,6 +5,8 @@
 
 use std::fmt::Display;
 
+use crate::types::NodeId;
+
 /// How a node is run ([`Builder::deployment`](crate::Builder::deployment)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -78,7 +80,7 @@ pub(crate) fn new_directory(refusal: &dyn Display) -> String {
 }
 
 /// The directory of a voter runs at another address than its seat.
-pub(crate) fn other_address(id: u64) -> String {
+pub(crate) fn other_address(id: NodeId) -> String {
     format!(
         "node {id} is not at the address of its seat, so it does not count. If it is a copy or an old machine, stop it. If it has \
          moved, run `ringraft admin move`. Without a majority in place, the members have to be reset. See {ADDRESS}"
@@ -154,7 +156,7 @@ impl Deployment {
     }
 
     /// The node of a line that differs from the members cannot be added or moved.
-    pub(crate) fn absent(self, id: u64, address: &str, why: &str) -> String {
+    pub(crate) fn absent(self, id: NodeId, address: &str, why: &str) -> String {
         let step = match self {
             Self::Machines => {
                 format!("Start it with the same list, or correct its line. See {LIST}")
@@ -214,7 +216,7 @@ mod tests {
             restore_waits("4, 5"),
             founding_waits("4, 5"),
             other_history(number, number),
-            other_address(12),
+            other_address(NodeId(12)),
             waiting_to_join(),
             open_seats("4, 5"),
             list_ignored(
@@ -225,7 +227,11 @@ mod tests {
         for deployment in [Deployment::Machines, Deployment::StatefulSet] {
             texts.extend([
                 deployment.too_few_lists(1, 2),
-                deployment.absent(4, "counter-3.peers.shop.svc:7100", "does not answer"),
+                deployment.absent(
+                    NodeId(4),
+                    "counter-3.peers.shop.svc:7100",
+                    "does not answer",
+                ),
                 deployment.lost_majority("1, 2, 3", "2, 3", "/var/lib/counter/group-0"),
             ]);
         }

@@ -134,11 +134,12 @@ fn fits(member: &Member, line: &Member) -> bool {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::types::NodeId;
 
     /// From a text such as `1 2@x 3?`: a voter, one at the address x, and a learner.
     pub(in crate::life_cycle) fn members(index: u64, text: &str) -> Arc<Membership> {
         let member = |one: &str| {
-            let (id, learner) = (one[..1].parse().unwrap(), one.ends_with('?'));
+            let (id, learner) = (NodeId(one[..1].parse().unwrap()), one.ends_with('?'));
             let address = one.trim_end_matches('?').split_once('@');
             Member {
                 voter: !learner,
@@ -199,7 +200,7 @@ pub(super) mod tests {
     fn a_reset_of_the_members_renews_the_desired() {
         let mut desired = restarted_with("1 2 3");
         desired.follow(
-            Arc::new(members(0, "1").reduced_to(1, 10, 9, 5).unwrap()),
+            Arc::new(members(0, "1").reduced_to(NodeId(1), 10, 9, 5).unwrap()),
             true,
         );
         assert!(desired.is_pending());

@@ -12,13 +12,14 @@ use storage::{Member, Membership};
 
 use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::{Relation, Seat};
+use crate::types::NodeId;
 use crate::wire::member_status::{DialedNode, address_number};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Dialed {
     members: Arc<Membership>,
     /// The lines of the list that the members do not have. Mostly none.
-    listed: Vec<(u64, String)>,
+    listed: Vec<(NodeId, String)>,
 }
 
 impl Dialed {
@@ -30,7 +31,7 @@ impl Dialed {
     }
 
     /// Other members are in force. `own`: this node.
-    pub(crate) fn follow(&mut self, members: Arc<Membership>, own: u64) {
+    pub(crate) fn follow(&mut self, members: Arc<Membership>, own: NodeId) {
         let before = std::mem::replace(&mut self.members, members);
         if self.members.members().is_empty() {
             // The node waits to join, and knows its group only from these.
@@ -48,12 +49,12 @@ impl Dialed {
         });
     }
 
-    pub(crate) fn listed(&self) -> &[(u64, String)] {
+    pub(crate) fn listed(&self) -> &[(NodeId, String)] {
         &self.listed
     }
 
     /// Whether the node is dialed at an address that the log does not have for it.
-    fn overrides(&self, id: u64) -> bool {
+    fn overrides(&self, id: NodeId) -> bool {
         self.listed.iter().any(|line| line.0 == id)
     }
 
@@ -84,8 +85,8 @@ impl Dialed {
             .listed
             .iter()
             .map(|(id, address)| (*id, address, Relation::Listed));
-        let node = |(id, address, relation): (u64, &String, Relation)| DialedNode {
-            id: id as u32,
+        let node = |(id, address, relation): (NodeId, &String, Relation)| DialedNode {
+            id,
             address: address_number(address),
             relation,
         };
@@ -93,11 +94,11 @@ impl Dialed {
     }
 }
 
-fn line_of(member: &Member) -> (u64, String) {
+fn line_of(member: &Member) -> (NodeId, String) {
     (member.id, member.address.clone())
 }
 
-fn address_in(members: &Membership, id: u64) -> Option<&String> {
+fn address_in(members: &Membership, id: NodeId) -> Option<&String> {
     members.member(id).map(|member| &member.address)
 }
 
@@ -107,7 +108,7 @@ mod tests {
 
     /// From `1=a 2=b`.
     fn members(text: &str) -> Arc<Membership> {
-        let member = |one: &str| Member::voter(one[..1].parse().unwrap(), &one[2..]);
+        let member = |one: &str| Member::voter(NodeId(one[..1].parse().unwrap()), &one[2..]);
         let members = text.split_whitespace().map(member).collect();
         Arc::new(Membership::new(7, 0, members).unwrap())
     }
@@ -128,7 +129,7 @@ mod tests {
             ("1=a 2=z 3=c 4=d", "1=a 2=z 3=y 4=d"),
             ("1=a 2=z", "1=a 2=z"),
         ] {
-            dialed.follow(members(log), 1);
+            dialed.follow(members(log), NodeId(1));
             assert_eq!(dials(&dialed), expected, "{log}");
         }
     }
@@ -137,7 +138,7 @@ mod tests {
     fn a_member_dials_a_node_where_it_was_added_and_a_joiner_where_it_is_listed() {
         for (own, expected) in [(1, "1=a 2=b"), (3, "1=a 2=x")] {
             let mut dialed = Dialed::new(members("1=a"), &members("1=a 2=x"));
-            dialed.follow(members("1=a 2=b"), own);
+            dialed.follow(members("1=a 2=b"), NodeId(own));
             assert_eq!(dials(&dialed), expected);
         }
     }
@@ -145,7 +146,7 @@ mod tests {
     #[test]
     fn a_node_that_gives_up_founding_still_dials_its_list() {
         let mut dialed = Dialed::new(members("1=a 2=b"), &members("1=a 2=b"));
-        dialed.follow(members(""), 1);
+        dialed.follow(members(""), NodeId(1));
         assert_eq!(dials(&dialed), "1=a 2=b");
     }
 }

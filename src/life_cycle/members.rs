@@ -13,7 +13,8 @@ use storage::{Author, Member, Membership, MembershipError, Recovered};
 use crate::config::group::is_restored;
 use crate::flow::links::writers::ConsensusWriter;
 use crate::life_cycle::rules::Seat;
-use crate::raft::{self, Id};
+use crate::raft;
+use crate::types::NodeId;
 
 /// The membership in force, for other threads than the consensus stage's.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) struct PublishedMembers {
 pub(crate) struct InForce {
     pub(crate) members: Arc<Membership>,
     /// The members whose new addresses are not known to be committed.
-    pub(crate) moving: Box<[u64]>,
+    pub(crate) moving: Box<[NodeId]>,
 }
 
 impl PublishedMembers {
@@ -61,7 +62,7 @@ impl PublishedMembers {
 /// This node and its directory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Own {
-    pub(crate) id: u64,
+    pub(crate) id: NodeId,
     pub(crate) incarnation: u64,
     /// The node did not found the group.
     pub(crate) has_joined: bool,
@@ -83,14 +84,14 @@ impl Own {
         if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
             ids
         } else {
-            ids.with_namesake(Id(self.id))
+            ids.with_namesake(self.id)
         }
     }
 }
 
 /// A leader names the directory of each voter that it has met ([`with_roles`]). The leader has met
 /// every voter that joined, so a voter without a named directory is a founder.
-pub(crate) fn seat_of(members: &Membership, id: u64) -> Seat {
+pub(crate) fn seat_of(members: &Membership, id: NodeId) -> Seat {
     match members.member(id) {
         Some(member) if member.incarnation != 0 => Seat::Held(member.incarnation),
         Some(member) if member.voter || member.outgoing => match members.author() {
@@ -113,7 +114,7 @@ pub(crate) fn is_taken_back(before: &Membership, after: &Membership) -> bool {
 }
 
 /// The ids of the members whose votes do not count yet.
-pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = u64> {
+pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = NodeId> {
     let ids = members.members().iter().map(|member| member.id);
     ids.filter(|id| !seat_of(members, *id).counts())
 }
@@ -122,9 +123,7 @@ pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = u64> {
 pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
     let with = |has_role: fn(&Member) -> bool| {
         let members = membership.members().iter();
-        members
-            .filter(move |one| has_role(one))
-            .map(|one| Id(one.id))
+        members.filter(move |one| has_role(one)).map(|one| one.id)
     };
     raft::Membership {
         voters: with(|one| one.voter).collect(),
@@ -133,7 +132,7 @@ pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
         priorities: membership
             .members()
             .iter()
-            .filter_map(|one| Some((Id(one.id), one.priority?)))
+            .filter_map(|one| Some((one.id, one.priority?)))
             .collect(),
     }
 }
@@ -145,14 +144,21 @@ pub(crate) struct MetNodes(Vec<MetNode>);
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed)] // A host keeps one for each group and peer.
 struct MetNode {
-    id: u64,
+    id: NodeId,
     incarnation: u64,
     is_up: bool,
 }
 
+impl MetNode {
+    /// Copies the id, since a packed field cannot be borrowed for a comparison.
+    fn id(&self) -> NodeId {
+        self.id
+    }
+}
+
 impl MetNodes {
     /// `nodes`: ids and incarnations. All nodes start as down.
-    pub(crate) fn new(nodes: Vec<(u64, u64)>) -> Self {
+    pub(crate) fn new(nodes: Vec<(NodeId, u64)>) -> Self {
         let mut met = Self(Vec::new());
         for (id, incarnation) in nodes {
             met.insert(id, incarnation);
@@ -161,29 +167,29 @@ impl MetNodes {
     }
 
     /// The directory of a node.
-    pub(crate) fn get(&self, id: u64) -> Option<u64> {
-        let found = self.0.iter().find(|node| node.id == id);
+    pub(crate) fn get(&self, id: NodeId) -> Option<u64> {
+        let found = self.0.iter().find(|node| node.id() == id);
         found.map(|node| node.incarnation)
     }
 
     /// Whether a peer is connected and admitted.
-    pub(crate) fn is_up(&self, id: u64) -> bool {
-        self.0.iter().any(|node| node.id == id && node.is_up)
+    pub(crate) fn is_up(&self, id: NodeId) -> bool {
+        self.0.iter().any(|node| node.id() == id && node.is_up)
     }
 
-    pub(crate) fn set_up(&mut self, id: u64, is_up: bool) {
-        if let Some(node) = self.0.iter_mut().find(|node| node.id == id) {
+    pub(crate) fn set_up(&mut self, id: NodeId, is_up: bool) {
+        if let Some(node) = self.0.iter_mut().find(|node| node.id() == id) {
             node.is_up = is_up;
         }
     }
 
-    pub(crate) fn retain(&mut self, keeps: impl Fn(u64) -> bool) {
+    pub(crate) fn retain(&mut self, keeps: impl Fn(NodeId) -> bool) {
         self.0.retain(|node| keeps(node.id));
     }
 
     /// Returns the node's previous directory.
-    pub(crate) fn insert(&mut self, id: u64, incarnation: u64) -> Option<u64> {
-        if let Some(node) = self.0.iter_mut().find(|node| node.id == id) {
+    pub(crate) fn insert(&mut self, id: NodeId, incarnation: u64) -> Option<u64> {
+        if let Some(node) = self.0.iter_mut().find(|node| node.id() == id) {
             let before = node.incarnation;
             node.incarnation = incarnation;
             return Some(before);
@@ -213,9 +219,9 @@ pub(crate) fn with_roles(
     // restore.
     let is_as_restored = is_restored(before);
     let members = ids.members().map(|id| {
-        let versions = || known().filter(move |member| member.id == id.0);
+        let versions = || known().filter(move |member| member.id == id);
         let named = versions().map(|one| one.incarnation).find(|one| *one != 0);
-        let incarnation = named.or_else(|| met.get(id.0).filter(|_| ids.is_voter(id)));
+        let incarnation = named.or_else(|| met.get(id).filter(|_| ids.is_voter(id)));
         let mut member = Member {
             incarnation: incarnation.unwrap_or(0),
             voter: ids.voters.contains(&id),
@@ -246,18 +252,18 @@ mod tests {
 
     #[test]
     fn a_joint_membership_keeps_the_addresses_of_both_sides() {
-        let voter = |id: u64| Member::voter(id, format!("n{id}:1"));
+        let voter = |id: u32| Member::voter(NodeId(id), format!("n{id}:1"));
         let before = Membership::new(7, 3, vec![voter(1), voter(2)]).expect("two members");
-        let mut moved = Member::voter(2, "elsewhere:1");
+        let mut moved = Member::voter(NodeId(2), "elsewhere:1");
         moved.priority = Some(7);
         let target = Membership::new(0, 3, vec![moved, voter(4)]).expect("two members");
         let ids = raft::Membership {
-            voters: [2, 4].map(Id).into(),
-            outgoing: [1, 2].map(Id).into(),
-            learners: [1].map(Id).into(),
-            priorities: vec![(Id(2), 7)],
+            voters: [2, 4].map(NodeId).into(),
+            outgoing: [1, 2].map(NodeId).into(),
+            learners: [1].map(NodeId).into(),
+            priorities: vec![(NodeId(2), 7)],
         };
-        let met = MetNodes::new(vec![(2, 20), (4, 40), (5, 50)]);
+        let met = MetNodes::new(vec![(NodeId(2), 20), (NodeId(4), 40), (NodeId(5), 50)]);
         let joint = with_roles(&ids, 9, (&target, &before), &met, None).expect("they fit");
         assert_eq!(ids_of(&joint), ids);
         let directories: Vec<u64> = joint.members().iter().map(|m| m.incarnation).collect();
@@ -272,18 +278,18 @@ mod tests {
         let learner = Member {
             voter: false,
             learner: true,
-            ..Member::voter(3, "n3:1")
+            ..Member::voter(NodeId(3), "n3:1")
         };
-        let first = Membership::new(7, 3, vec![Member::voter(1, "n1:1"), learner]);
+        let first = Membership::new(7, 3, vec![Member::voter(NodeId(1), "n1:1"), learner]);
         let first = first.expect("two members");
-        let with = |voters: &[u64], learners: &[u64], before: &Membership, met| {
+        let with = |voters: &[u32], learners: &[u32], before: &Membership, met| {
             let ids = raft::Membership {
-                voters: voters.iter().copied().map(Id).collect(),
+                voters: voters.iter().copied().map(NodeId).collect(),
                 outgoing: Vec::new(),
-                learners: learners.iter().copied().map(Id).collect(),
+                learners: learners.iter().copied().map(NodeId).collect(),
                 ..raft::Membership::default()
             };
-            let met = MetNodes::new(vec![(1, 10), (3, met)]);
+            let met = MetNodes::new(vec![(NodeId(1), 10), (NodeId(3), met)]);
             with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
         let incarnation_of_3 = |membership: &Membership| membership.members()[1].incarnation;
@@ -299,18 +305,18 @@ mod tests {
 
     #[test]
     fn a_returning_voter_stays_one_if_its_promotion_is_taken_back() {
-        let mut returning = Member::voter(3, "n3:1");
+        let mut returning = Member::voter(NodeId(3), "n3:1");
         (returning.voter, returning.learner) = (false, true);
         returning.set_returning_voter(true);
-        let first = Membership::new(7, 3, vec![Member::voter(1, "n1:1"), returning]);
-        let with = |[voters, outgoing, learners]: [&[u64]; 3], before: &Membership| {
+        let first = Membership::new(7, 3, vec![Member::voter(NodeId(1), "n1:1"), returning]);
+        let with = |[voters, outgoing, learners]: [&[u32]; 3], before: &Membership| {
             let ids = raft::Membership {
-                voters: voters.iter().copied().map(Id).collect(),
-                outgoing: outgoing.iter().copied().map(Id).collect(),
-                learners: learners.iter().copied().map(Id).collect(),
+                voters: voters.iter().copied().map(NodeId).collect(),
+                outgoing: outgoing.iter().copied().map(NodeId).collect(),
+                learners: learners.iter().copied().map(NodeId).collect(),
                 ..raft::Membership::default()
             };
-            let met = MetNodes::new(vec![(1, 10), (3, 30)]);
+            let met = MetNodes::new(vec![(NodeId(1), 10), (NodeId(3), 30)]);
             with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
         let joint = with([&[1, 3], &[1], &[]], &first.expect("two members"));
@@ -325,7 +331,7 @@ mod tests {
             incarnation,
             voter,
             learner: !voter,
-            ..Member::voter(3, "n3:1")
+            ..Member::voter(NodeId(3), "n3:1")
         };
         for (written, votes, incarnation, has_joined, means_it) in [
             (30, true, 30, true, true),
@@ -338,12 +344,16 @@ mod tests {
         ] {
             let membership = Membership::new(7, 3, vec![member(written, votes)]);
             let own = Own {
-                id: 3,
+                id: NodeId(3),
                 incarnation,
                 has_joined,
             };
             let ids = own.ids_of(&membership.expect("one member"));
-            assert_eq!(ids.has(Id(3)), means_it, "{own:?} in {written}, {votes}");
+            assert_eq!(
+                ids.has(NodeId(3)),
+                means_it,
+                "{own:?} in {written}, {votes}"
+            );
             assert_eq!(ids.members().count(), 1, "it still counts");
         }
     }

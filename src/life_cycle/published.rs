@@ -91,9 +91,9 @@ pub(crate) struct PublishedLifeCycle {
     /// consensus → network: a list that replaces the start list.
     new_list: Sparse<Option<Arc<Membership>>>,
     /// network → consensus: the latest member status of each connected peer.
-    statuses: Sparse<Vec<(u64, Arc<MemberStatus>)>>,
+    statuses: Sparse<Vec<(NodeId, Arc<MemberStatus>)>>,
     /// network → status: the lines of the list that the members do not have.
-    listed: Sparse<Vec<(u64, String)>>,
+    listed: Sparse<Vec<(NodeId, String)>>,
     /// consensus → status.
     list_problem: Sparse<Option<String>>,
     /// consensus → status: how often a follower lacked entries that it had acknowledged.
@@ -141,11 +141,11 @@ impl PublishedLifeCycle {
         self.new_list.lock().take()
     }
 
-    pub(crate) fn statuses(&self) -> Vec<(u64, Arc<MemberStatus>)> {
+    pub(crate) fn statuses(&self) -> Vec<(NodeId, Arc<MemberStatus>)> {
         self.statuses.lock().clone()
     }
 
-    pub(crate) fn member_status(&self, peer: u64) -> Option<Arc<MemberStatus>> {
+    pub(crate) fn member_status(&self, peer: NodeId) -> Option<Arc<MemberStatus>> {
         let statuses = self.statuses.lock();
         let found = statuses.iter().find(|known| known.0 == peer);
         found.map(|known| known.1.clone())
@@ -156,7 +156,7 @@ impl PublishedLifeCycle {
     pub(crate) fn set_member_status(
         &self,
         _: &NetworkWriter,
-        peer: u64,
+        peer: NodeId,
         member_status: Option<Arc<MemberStatus>>,
     ) -> bool {
         let mut statuses = self.statuses.lock();
@@ -171,11 +171,11 @@ impl PublishedLifeCycle {
     }
 
     pub(crate) fn listed(&self) -> Vec<Member> {
-        let member = |(id, addr): &(u64, String)| Member::voter(NodeId::from_wide(*id), addr);
+        let member = |(id, addr): &(NodeId, String)| Member::voter(*id, addr);
         self.listed.lock().iter().map(member).collect()
     }
 
-    pub(crate) fn set_listed(&self, _: &NetworkWriter, lines: &[(u64, String)]) {
+    pub(crate) fn set_listed(&self, _: &NetworkWriter, lines: &[(NodeId, String)]) {
         *self.listed.lock() = lines.to_vec();
     }
 

@@ -34,6 +34,7 @@ use storage::{Author, Member, Membership};
 use crate::life_cycle::desired::is_as_listed;
 use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::Seat;
+use crate::types::NodeId;
 use crate::wire::member_status::{MemberStatus, address_number};
 
 /// The reason for each step towards a list.
@@ -45,10 +46,10 @@ pub(crate) struct Group<'a> {
     /// The number of the history. After a skipped command it is not that of the members.
     pub(crate) number: u64,
     /// The member statuses known so far, including this node's.
-    pub(crate) statuses: &'a [(u64, Arc<MemberStatus>)],
+    pub(crate) statuses: &'a [(NodeId, Arc<MemberStatus>)],
     /// Whether a node is connected, and counts.
-    pub(crate) is_up: &'a dyn Fn(u64) -> bool,
-    pub(crate) has_caught_up: &'a dyn Fn(u64) -> bool,
+    pub(crate) is_up: &'a dyn Fn(NodeId) -> bool,
+    pub(crate) has_caught_up: &'a dyn Fn(NodeId) -> bool,
     /// Whether a node has been connected for so long that an earlier process with its id, which it
     /// has displaced, would be back.
     pub(crate) has_waited: &'a dyn Fn(&MemberStatus) -> bool,
@@ -88,7 +89,7 @@ impl Group<'_> {
         }
     }
 
-    fn member_status(&self, id: u64) -> Option<&MemberStatus> {
+    fn member_status(&self, id: NodeId) -> Option<&MemberStatus> {
         let found = self.statuses.iter().find(|known| known.0 == id);
         found.map(|known| &*known.1)
     }
@@ -164,7 +165,7 @@ impl Group<'_> {
         (next != self.members.members()).then_some(next)
     }
 
-    fn is_voter(&self, id: u64) -> bool {
+    fn is_voter(&self, id: NodeId) -> bool {
         let member = self.members.member(id);
         member.is_some_and(|member| member.voter && !self.has_lost_directory(member))
     }
@@ -173,7 +174,7 @@ impl Group<'_> {
     pub(crate) fn support(&self, list: &Membership) -> (usize, usize) {
         let author = self.members.author();
         let follows_lists = author.map_or(self.members.index == 0, |it| it < Author::Administrator);
-        let asks = |(id, theirs): &&(u64, Arc<MemberStatus>)| {
+        let asks = |(id, theirs): &&(NodeId, Arc<MemberStatus>)| {
             let is_counted = self.is_voter(*id) && (self.is_up)(*id);
             let agrees = theirs.is_pending || follows_lists;
             is_counted && agrees && theirs.list.as_deref() == Some(list)
@@ -191,7 +192,7 @@ impl Group<'_> {
 
     /// The voter that has to lead instead of `leader` before the `absent` node of the agreed list
     /// can be added.
-    pub(crate) fn next_leader(&self, leader: u64, absent: &Member) -> Option<u64> {
+    pub(crate) fn next_leader(&self, leader: NodeId, absent: &Member) -> Option<NodeId> {
         let list = self.agreed_list()?;
         let is_unreached = list.member(leader).is_none() && !(self.is_up)(absent.id);
         let has_list = |id| {
@@ -346,11 +347,11 @@ mod tests {
     use crate::life_cycle::desired::tests::members;
 
     /// A node that runs with this list.
-    fn node(id: u64, list: &str, is_pending: bool) -> (u64, Arc<MemberStatus>) {
+    fn node(id: u32, list: &str, is_pending: bool) -> (NodeId, Arc<MemberStatus>) {
         let list = members(0, list);
-        let address = list.member(id).unwrap().address.clone();
+        let address = list.member(NodeId(id)).unwrap().address.clone();
         let member_status = MemberStatus {
-            incarnation: id,
+            incarnation: id.into(),
             replaces: true,
             is_pending,
             own_address: address_number(&address),
@@ -358,17 +359,17 @@ mod tests {
             list: Some(list),
             ..MemberStatus::default()
         };
-        (id, Arc::new(member_status))
+        (NodeId(id), Arc::new(member_status))
     }
 
     /// The member status of a node with a new directory.
-    fn empty(id: u64, list: &str) -> (u64, Arc<MemberStatus>) {
+    fn empty(id: u32, list: &str) -> (NodeId, Arc<MemberStatus>) {
         let member_status = MemberStatus {
-            incarnation: 10 * id,
+            incarnation: 10 * u64::from(id),
             has_joined: true,
             ..(*node(id, list, false).1).clone()
         };
-        (id, Arc::new(member_status))
+        (NodeId(id), Arc::new(member_status))
     }
 
     #[test]
@@ -377,11 +378,11 @@ mod tests {
         let member = |id| Member {
             outgoing: id <= 3,
             voter: id >= 3,
-            ..Member::voter(id, "")
+            ..Member::voter(NodeId(id), "")
         };
         let joint: Vec<Member> = (1..=5).map(member).collect();
-        let voters = |gone: [u64; 2]| {
-            let lost = lost_quorum(&joint, |one| gone.contains(&one.id));
+        let voters = |gone: [u32; 2]| {
+            let lost = lost_quorum(&joint, |one| gone.contains(&one.id.0));
             lost.map(|(voters, _)| voters.join(" "))
         };
         assert_eq!(voters([1, 2]).as_deref(), Some("1 2 3"));
@@ -389,7 +390,7 @@ mod tests {
         assert_eq!(voters([1, 5]), None);
     }
 
-    fn step(members: &Membership, statuses: &[(u64, Arc<MemberStatus>)], behind: u64) -> Step {
+    fn step(members: &Membership, statuses: &[(NodeId, Arc<MemberStatus>)], behind: u32) -> Step {
         let is_up = |id| statuses.iter().any(|node| node.0 == id);
         let group = Group {
             members,
@@ -397,13 +398,13 @@ mod tests {
             statuses,
             has_waited: &|theirs| theirs.since_us == 0,
             is_up: &is_up,
-            has_caught_up: &|id| is_up(id) && id != behind,
+            has_caught_up: &|id| is_up(id) && id.0 != behind,
         };
         group.next_step()
     }
 
     /// The members after each step, and then why there is no further one.
-    fn steps(from: &str, statuses: &[(u64, Arc<MemberStatus>)]) -> Vec<String> {
+    fn steps(from: &str, statuses: &[(NodeId, Arc<MemberStatus>)]) -> Vec<String> {
         steps_of(Author::Administrator, from, statuses)
     }
 
@@ -411,13 +412,17 @@ mod tests {
     fn seated(author: Author, text: &str) -> Arc<Membership> {
         let mut all = members(0, text).members().to_vec();
         for member in &mut all {
-            member.incarnation = member.id;
+            member.incarnation = member.id.to_u64();
             member.set_author(Some(author));
         }
         Arc::new(Membership::new(0, 1, all).unwrap())
     }
 
-    fn steps_of(author: Author, from: &str, statuses: &[(u64, Arc<MemberStatus>)]) -> Vec<String> {
+    fn steps_of(
+        author: Author,
+        from: &str,
+        statuses: &[(NodeId, Arc<MemberStatus>)],
+    ) -> Vec<String> {
         let (mut current, mut steps) = (seated(author, from), Vec::new());
         while steps.len() < 9 {
             let mut next = match step(&current, statuses, 0) {
@@ -516,7 +521,10 @@ mod tests {
         ] {
             let mut new = (*empty(4, four).1).clone();
             new.is_pending = true; // It does not vote.
-            assert_eq!(steps("1 2 3", &[one, two, (4, Arc::new(new))]), [""; 0]);
+            assert_eq!(
+                steps("1 2 3", &[one, two, (NodeId(4), Arc::new(new))]),
+                [""; 0]
+            );
         }
     }
 
@@ -545,14 +553,14 @@ mod tests {
             number: 0,
             has_waited: &|_| true,
             statuses: &statuses,
-            is_up: &|id| id != 4,
+            is_up: &|id| id != NodeId(4),
             has_caught_up: &|_| false, // It was just elected.
         };
         let Step::Absent(line) = group.next_step() else {
             panic!("node 4 is not connected");
         };
-        assert_eq!(group.next_leader(2, &line), Some(1));
-        assert_eq!(group.next_leader(1, &line), None);
+        assert_eq!(group.next_leader(NodeId(2), &line), Some(NodeId(1)));
+        assert_eq!(group.next_leader(NodeId(1), &line), None);
     }
 
     #[test]
@@ -589,7 +597,7 @@ mod tests {
     fn a_new_directory_waits_until_the_holder_could_be_back() {
         let mut new = (*empty(3, "1 2 3").1).clone();
         new.since_us = 1;
-        let nodes = [node(1, "1 2 3", false), (3, Arc::new(new))];
+        let nodes = [node(1, "1 2 3", false), (NodeId(3), Arc::new(new))];
         assert_eq!(steps("1 2 3", &nodes), ["behind"]);
     }
 

@@ -398,7 +398,7 @@ impl Node {
         to: Option<NodeId>,
         by_request: bool,
     ) -> Result<Pending<TransferError, NewLeader>, TransferError> {
-        let to = to.map_or(0, |to| u64::from(to.0));
+        let to = to.map_or(0, NodeId::to_u64);
         let caller = Caller::default();
         let token = self.submit(
             Control::Leadership { by_request }.into(),
@@ -581,11 +581,11 @@ impl Node {
             return Err(ProposeError::Stopped);
         }
         if to == shared.identity.id {
-            shared.messages.push(to.0, message);
-        } else if !shared.network.levels.has_connected(to.0.into()) {
+            shared.messages.push(to, message);
+        } else if !shared.network.levels.has_connected(to) {
             return Ok(false);
         } else {
-            shared.messages.send(to.0, message);
+            shared.messages.send(to, message);
             shared.wake_all();
         }
         Ok(true)
@@ -596,7 +596,7 @@ impl Node {
     /// none. Up to 1,024 wait, and then the oldest are lost.
     pub fn next_message(&self) -> Option<(NodeId, Box<[u8]>)> {
         let (from, message) = self.inner.shared.messages.next()?;
-        Some((NodeId(from), message))
+        Some((from, message))
     }
 
     /// Attaches `bytes`, at most 64, to every acknowledgement that this node sends to its leader

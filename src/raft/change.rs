@@ -34,7 +34,8 @@
 
 use crate::raft::quorum::contains_all;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, Membership, Proposed, Role};
+use crate::raft::{Core, EntrySizes, Membership, Proposed, Role};
+use crate::types::NodeId;
 
 /// Why a change was not begun. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +54,7 @@ pub(crate) enum ChangeRefused {
     /// This node must be a learner, and have caught up, before it votes. Or the new voters cannot
     /// commit without the node, which lags.
     NotCaughtUp {
-        id: Id,
+        id: NodeId,
     },
     /// No change of the voters is in progress that this leader has begun, or the change is
     /// committed.

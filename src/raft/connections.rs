@@ -2,15 +2,16 @@
 //! member. A node that was never reported counts as down.
 
 use crate::raft::peer::Peer;
-use crate::raft::{Core, EntrySizes, Id};
+use crate::raft::{Core, EntrySizes};
+use crate::types::NodeId;
 
 /// Each connected node, and since when it is connected.
 #[derive(Debug, Default)]
-pub(super) struct Connections(Vec<(Id, u64)>);
+pub(super) struct Connections(Vec<(NodeId, u64)>);
 
 impl Core {
     /// A connection to a peer was made.
-    pub(crate) fn peer_up(&mut self, now_us: u64, id: Id, sizes: &impl EntrySizes) {
+    pub(crate) fn peer_up(&mut self, now_us: u64, id: NodeId, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         let Connections(all) = &mut self.connections;
         all.retain(|node| node.0 != id);
@@ -32,7 +33,7 @@ impl Core {
     }
 
     /// The connection to a peer was lost, with the messages in flight.
-    pub(crate) fn peer_down(&mut self, now_us: u64, id: Id) {
+    pub(crate) fn peer_down(&mut self, now_us: u64, id: NodeId) {
         self.now_us = now_us;
         if self.is_leader() {
             self.wake(now_us); // There may be no quorum left.
@@ -50,19 +51,19 @@ impl Core {
         self.on_successor_lost(id);
     }
 
-    pub(super) fn is_connected(&self, id: Id) -> bool {
+    pub(super) fn is_connected(&self, id: NodeId) -> bool {
         self.is_connected_since(id, u64::MAX)
     }
 
     /// Whether the present connection to a node was made by this time.
-    pub(super) fn is_connected_since(&self, id: Id, at_us: u64) -> bool {
+    pub(super) fn is_connected_since(&self, id: NodeId, at_us: u64) -> bool {
         let mut all = self.connections.0.iter();
         all.any(|&(node, since_us)| node == id && since_us <= at_us)
     }
 
     /// The connected nodes, for the simulator's checks.
     #[cfg(feature = "sim")]
-    pub(crate) fn connected(&self) -> impl Iterator<Item = Id> {
+    pub(crate) fn connected(&self) -> impl Iterator<Item = NodeId> {
         self.connections.0.iter().map(|node| node.0)
     }
 }

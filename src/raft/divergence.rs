@@ -27,7 +27,8 @@
 //! Tests: `tests/divergence.rs`.
 
 use crate::raft::message::Append;
-use crate::raft::{Core, DataLoss, EntrySizes, Id, MAX_INDEX, Output};
+use crate::raft::{Core, DataLoss, EntrySizes, MAX_INDEX, Output};
+use crate::types::NodeId;
 
 impl Core {
     /// Whether another log, with an entry of `term` at `index`, contradicts what is committed here.
@@ -46,7 +47,7 @@ impl Core {
 
     /// Whether a valid append of the leader contradicts an entry that is committed here. If the
     /// leader has committed its own entry, this node excludes itself.
-    pub(super) fn rejects_as_diverged(&mut self, from: Id, append: &Append) -> bool {
+    pub(super) fn rejects_as_diverged(&mut self, from: NodeId, append: &Append) -> bool {
         let commit = self.commit.highest_ever();
         if append.prev_index > commit {
             return false;
@@ -83,7 +84,7 @@ impl Core {
     /// excludes itself.
     pub(super) fn rejects_cut_record(
         &mut self,
-        from: Id,
+        from: NodeId,
         append: &Append,
         sizes: &impl EntrySizes,
     ) -> bool {
@@ -101,13 +102,13 @@ impl Core {
     /// Another node leads this node's term, so a voter has forgotten its vote. If the other leader
     /// is no voter here, the members have changed since this log ends: this node is the earlier
     /// copy. Otherwise nothing tells which of the two leaders is the copy.
-    pub(super) fn meet_second_leader(&mut self, other: Id) {
+    pub(super) fn meet_second_leader(&mut self, other: NodeId) {
         if !self.is_voter(other) {
             self.diverge(other, self.commit());
         }
     }
 
-    fn diverge(&mut self, leader: Id, index: u64) {
+    fn diverge(&mut self, leader: NodeId, index: u64) {
         self.exclude(self.now_us);
         self.outputs.push_back(Output::Diverged { leader, index });
     }

@@ -18,7 +18,8 @@ use std::num::NonZeroU64;
 use crate::raft::log::LogId;
 use crate::raft::quorum::Tally;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, Message, Role};
+use crate::raft::{Core, EntrySizes, Message, Role};
+use crate::types::NodeId;
 
 /// How often any wait doubles at most: that of an election to half a minute, by default.
 pub(super) const MAX_DOUBLINGS: u8 = 5;
@@ -59,7 +60,7 @@ impl ElectionTimer {
 #[derive(Debug)]
 pub(super) struct Votes {
     /// `(voter, granted)`.
-    replies: Vec<(Id, bool)>,
+    replies: Vec<(NodeId, bool)>,
     transfer: Option<u64>,
 }
 
@@ -72,7 +73,7 @@ impl Votes {
     }
 
     /// Whether the voter has granted its vote; `None` until it replies.
-    pub(super) fn of(&self, voter: Id) -> Option<bool> {
+    pub(super) fn of(&self, voter: NodeId) -> Option<bool> {
         let reply = self.replies.iter().find(|reply| reply.0 == voter);
         reply.map(|reply| reply.1)
     }
@@ -218,7 +219,7 @@ impl Core {
     /// Ends this node's pre-vote in favour of a rival to which the node has granted a pre-vote, if
     /// the rival has a later log or else a lower id. On a far link two pre-votes often cross, and
     /// both nodes would go on to split the votes.
-    pub(super) fn yield_to_rival(&mut self, rival: Id, last: LogId) {
+    pub(super) fn yield_to_rival(&mut self, rival: NodeId, last: LogId) {
         let is_better = self.log.last_id() < last || rival < self.id();
         if self.role() == Role::PreCandidate && is_better && self.memberships.may_campaign(rival) {
             self.become_follower(self.term(), None);
@@ -258,7 +259,7 @@ impl Core {
 
     pub(super) fn on_vote_reply(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         pre: bool,
         granted: bool,
@@ -297,7 +298,7 @@ impl Core {
     pub(crate) fn set_empty_voter(
         &mut self,
         now_us: u64,
-        id: Id,
+        id: NodeId,
         is_empty_voter: bool,
         is_new: bool,
     ) {
@@ -310,13 +311,13 @@ impl Core {
         }
     }
 
-    pub(crate) fn empty_voters(&self) -> impl Iterator<Item = Id> {
+    pub(crate) fn empty_voters(&self) -> impl Iterator<Item = NodeId> {
         let peers = self.peers.iter().filter(|_| self.memberships.index() == 0);
         let ids = peers.filter(|peer| peer.is_empty_voter).map(|peer| peer.id);
         ids.filter(|id| self.is_voter(*id))
     }
 
-    fn count_vote(&mut self, from: Id, granted: bool) {
+    fn count_vote(&mut self, from: NodeId, granted: bool) {
         let votes = self.role.votes_mut().expect("the node campaigns");
         if votes.of(from).is_none() {
             votes.replies.push((from, granted));

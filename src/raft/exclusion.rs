@@ -27,7 +27,8 @@
 
 use crate::raft::membership::Memberships;
 use crate::raft::quiesce::Quiescence;
-use crate::raft::{Core, Id, Membership};
+use crate::raft::{Core, Membership};
+use crate::types::NodeId;
 
 /// Whether the node is kept out of its group, permanently or until a refusal could have come.
 #[derive(Debug)]
@@ -119,7 +120,7 @@ impl Core {
         self.is_untried() && ids.any(|id| self.awaits_founder_since(id, at_us))
     }
 
-    fn awaits_founder_since(&self, id: Id, at_us: u64) -> bool {
+    fn awaits_founder_since(&self, id: NodeId, at_us: u64) -> bool {
         let has_history = self.peers.iter().any(|it| it.id == id && it.has_history);
         let is_missing = has_history || !self.is_connected_since(id, at_us);
         self.config.founds_with_all && id != self.id() && self.is_voter(id) && is_missing
@@ -131,13 +132,13 @@ impl Core {
     }
 
     /// Whether the group cannot begin until this voter has connected as a new node.
-    pub(crate) fn awaits_founder(&self, id: Id) -> bool {
+    pub(crate) fn awaits_founder(&self, id: NodeId) -> bool {
         self.is_untried() && !self.is_excluded() && self.awaits_founder_since(id, self.now_us)
     }
 
     /// Says whether a peer that connects belongs to a group that has begun, while this node is
     /// about to found one. Such a peer does not refuse a node that its log has forgotten.
-    pub(crate) fn set_has_history(&mut self, id: Id, has_history: bool) {
+    pub(crate) fn set_has_history(&mut self, id: NodeId, has_history: bool) {
         if let Some(peer) = self.peer_mut(id) {
             peer.has_history = has_history;
         }

@@ -16,8 +16,9 @@
 //! append, as after a snapshot that ends with its last entry. So a follower that gets no append
 //! within an election timeout asks for a read index, which leaders of all releases give.
 
+use crate::raft::Core;
 use crate::raft::election::MAX_DOUBLINGS;
-use crate::raft::{Core, Id};
+use crate::types::NodeId;
 use crate::unfit::Unfit;
 
 /// Work may wait for this many election timeouts. With the defaults a request times out then, and a
@@ -166,7 +167,7 @@ pub(super) struct Fitness {
     waits: Option<Box<Waits>>,
     applied: u64,
     /// The leader and the commit index that it has last told, which may be beyond this node's log.
-    leader_commit: Option<(Id, u64)>,
+    leader_commit: Option<(NodeId, u64)>,
     /// At the last sample, `leader_commit` was overdue.
     lacks_leader_commit: bool,
     has_caught_up: bool,
@@ -194,17 +195,17 @@ impl Fitness {
         self.is_program_stalled
     }
 
-    pub(super) fn on_append(&mut self, leader: Id, commit: u64) {
+    pub(super) fn on_append(&mut self, leader: NodeId, commit: u64) {
         self.leader_commit = Some((leader, commit));
     }
 
     /// A leader may commit more while there is no connection.
-    pub(super) fn on_disconnected(&mut self, peer: Id) {
+    pub(super) fn on_disconnected(&mut self, peer: NodeId) {
         self.leader_commit.take_if(|(leader, _)| *leader == peer);
     }
 
     /// A read index of the leader stands for an append that has not come.
-    pub(super) fn on_read_index(&mut self, leader: Id, index: u64) {
+    pub(super) fn on_read_index(&mut self, leader: NodeId, index: u64) {
         if self.lacks_leader_commit {
             self.leader_commit.get_or_insert((leader, index));
         }
@@ -423,7 +424,7 @@ impl Core {
     }
 
     /// Returns the leader and the delays to send there, if a report is due. Called after a sample.
-    pub(crate) fn due_report(&mut self) -> Option<(Id, Delays)> {
+    pub(crate) fn due_report(&mut self) -> Option<(NodeId, Delays)> {
         let leader = self
             .leader()
             .filter(|id| *id != self.id() && !self.is_quiescent())?;

@@ -11,7 +11,8 @@
 //! logs.
 
 use crate::raft::message::{Append, Outcome};
-use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output};
+use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output};
+use crate::types::NodeId;
 
 /// A follower's last exchange with its leader.
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ impl LeaderContact {
 impl Core {
     /// Follows the leader of `term` that sent a message. Returns false if the term has ended, or if
     /// the sender cannot lead it.
-    pub(super) fn accept_leader(&mut self, from: Id, term: u64) -> bool {
+    pub(super) fn accept_leader(&mut self, from: NodeId, term: u64) -> bool {
         if term < self.term() {
             return false;
         }
@@ -63,7 +64,7 @@ impl Core {
     /// Takes the entries of an append if the preceding entry matches, and replies.
     pub(super) fn on_append(
         &mut self,
-        from: Id,
+        from: NodeId,
         append: &Append,
         memberships: &[(u64, Membership)],
         sizes: &impl EntrySizes,
@@ -167,7 +168,7 @@ impl Core {
 
     /// Follows the commit index, and replies unless the heartbeat brings nothing else: a leader
     /// sends a new commit index to the followers that have just acknowledged the entries.
-    pub(super) fn on_heartbeat(&mut self, from: Id, term: u64, commit: u64, confirmation: u64) {
+    pub(super) fn on_heartbeat(&mut self, from: NodeId, term: u64, commit: u64, confirmation: u64) {
         let before = self.commit();
         if self.accept_leader(from, term) {
             // The leader sends no more than this node has acknowledged.
@@ -181,7 +182,7 @@ impl Core {
         }
     }
 
-    pub(super) fn reply_to_heartbeat(&mut self, to: Id, confirmation: u64) {
+    pub(super) fn reply_to_heartbeat(&mut self, to: NodeId, confirmation: u64) {
         let term = self.term();
         if confirmation != self.contact.answered.1 {
             self.reads.count_read_of_peer();

@@ -20,7 +20,8 @@
 
 use crate::raft::election::MAX_DOUBLINGS;
 use crate::raft::rank::{Condition, Rank};
-use crate::raft::{Core, Id, Membership};
+use crate::raft::{Core, Membership};
+use crate::types::NodeId;
 use crate::unfit::Unfit;
 
 /// The state of hand-overs that outlasts a leadership.
@@ -61,7 +62,7 @@ impl Tenure {
 
 impl Core {
     /// As a leader: the voters that should lead instead.
-    fn better_voters(&self) -> impl Iterator<Item = Id> {
+    fn better_voters(&self) -> impl Iterator<Item = NodeId> {
         let (own, members) = (self.rank(self.id()), self.memberships.current());
         let peers = self.peers.iter().map(|peer| peer.id);
         let rivals = peers.filter(move |id| Rank::at_best(members.priority(*id)) > own);
@@ -84,7 +85,7 @@ impl Core {
     pub(super) fn note_priorities(&mut self, next: &Membership) {
         let current = self.memberships.current();
         let differs =
-            |id: &Id| current.is_voter(*id) && current.priority(*id) != next.priority(*id);
+            |id: &NodeId| current.is_voter(*id) && current.priority(*id) != next.priority(*id);
         if next.voters.iter().any(differs) {
             let tenure = &mut self.role.leading_mut().tenure;
             (tenure.is_transfer, tenure.retry_us) = (false, 0);
@@ -100,7 +101,7 @@ impl Core {
             return;
         }
         let (own, now_us, trial_us) = (self.rank(self.id()), self.now_us, self.fitness_limit_us());
-        let voters: Vec<Id> = self.better_voters().collect();
+        let voters: Vec<NodeId> = self.better_voters().collect();
         let (tenure, past) = (&mut self.role.leading_mut().tenure, &mut self.hand_overs);
         tenure.outranked_us = voters.first().and(tenure.outranked_us.or(Some(now_us)));
         let Some(since_us) = tenure.outranked_us else {
@@ -170,7 +171,7 @@ impl Core {
     }
 
     /// Begins a transfer, unless the last one has failed just now.
-    fn try_hand_over(&mut self, voters: Vec<Id>) -> bool {
+    fn try_hand_over(&mut self, voters: Vec<NodeId>) -> bool {
         if self.now_us < self.role.leading().tenure.retry_us || !self.transfer_among(voters) {
             return false;
         }

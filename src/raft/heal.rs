@@ -90,7 +90,8 @@ use crate::raft::progress::Mode;
 use crate::raft::quorum::Tally;
 use crate::raft::read::Reader;
 use crate::raft::rng::Rng;
-use crate::raft::{Core, CoreConfig, Id, InitialState, Message, Output};
+use crate::raft::{Core, CoreConfig, InitialState, Message, Output};
+use crate::types::NodeId;
 
 /// The durable data that a node has lost and must refetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +123,7 @@ pub(super) struct Healing {
 /// The terms of the other members, collected to settle a lost vote.
 #[derive(Debug)]
 struct LostVote {
-    reports: Vec<(Id, Report)>,
+    reports: Vec<(NodeId, Report)>,
     highest_term: u64,
 }
 
@@ -136,10 +137,10 @@ enum Report {
 
 impl LostVote {
     /// `None` when the vote of node `id` is not lost.
-    fn new(initial: &InitialState, id: Id) -> Option<Self> {
+    fn new(initial: &InitialState, id: NodeId) -> Option<Self> {
         let loss = initial.data_loss.filter(|loss| loss.vote_lost)?;
         let (_, membership) = initial.memberships.last()?;
-        let is_asked = |peer: &Id| membership.is_voter(*peer) || loss.has_new_directory;
+        let is_asked = |peer: &NodeId| membership.is_voter(*peer) || loss.has_new_directory;
         let others = membership.members().filter(|peer| *peer != id);
         Some(Self {
             reports: others
@@ -253,7 +254,7 @@ impl Core {
 
     /// Takes the term of another member from its message, and settles the lost vote when all have
     /// reported.
-    pub(super) fn settle_lost_vote(&mut self, from: Id, message: &Message) {
+    pub(super) fn settle_lost_vote(&mut self, from: NodeId, message: &Message) {
         let own_term = self.term();
         let healing = self.healing.as_mut().expect("a lost vote is a data loss");
         let lost = healing.lost_vote.as_mut().expect("the vote is lost");
@@ -296,7 +297,7 @@ impl Core {
     /// only.
     pub(super) fn on_heal_request(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         request_id: u64,
         membership: u64,

@@ -30,7 +30,8 @@
 
 use std::sync::Arc;
 
-use crate::raft::{Core, Id, Role};
+use crate::raft::{Core, Role};
+use crate::types::NodeId;
 
 /// The allowance in lags. A message may wait for the rest of one pass over the groups and for all
 /// of the next pass, and so may the timer or the flush that precedes the message.
@@ -45,9 +46,9 @@ pub(crate) const MAX_LAG_TIMEOUTS: u64 = 8;
 pub(crate) struct Lags {
     pub(crate) own_us: u64,
     /// `(id, lag)` of each host that is connected and not silent, in the order of the ids.
-    pub(crate) peers: Vec<(Id, u64)>,
+    pub(crate) peers: Vec<(NodeId, u64)>,
     /// The hosts that call themselves slow, which may include this one.
-    pub(crate) slow: Vec<Id>,
+    pub(crate) slow: Vec<NodeId>,
 }
 
 /// The threshold for a slow host: whether a lag is much longer than another one.
@@ -62,13 +63,13 @@ impl Core {
     }
 
     /// The lag of a peer's host, if any host lags and the peer's host is alive.
-    pub(super) fn lag_of(&self, id: Id) -> Option<u64> {
+    pub(super) fn lag_of(&self, id: NodeId) -> Option<u64> {
         let peers = &self.lags.as_ref()?.peers;
         let at = peers.binary_search_by_key(&id, |peer| peer.0).ok()?;
         self.is_connected(id).then_some(peers[at].1)
     }
 
-    pub(super) fn has_slow_host(&self, id: Id) -> bool {
+    pub(super) fn has_slow_host(&self, id: NodeId) -> bool {
         self.lags.as_ref().is_some_and(|it| it.slow.contains(&id))
     }
 
@@ -90,7 +91,7 @@ impl Core {
 
     /// Whether a quorum of much quicker hosts is alive, beside a peer's host. That host may have no
     /// verdict: it is too starved, or most hosts outside of this group lag too.
-    pub(super) fn is_slow_alone(&self, peer: Id) -> bool {
+    pub(super) fn is_slow_alone(&self, peer: NodeId) -> bool {
         let is_alive = |id| id == self.id() || self.lag_of(id).is_some();
         let is_quick = |id| u64::from(is_alive(id) && !self.has_slow_host(id));
         let lags = self.lag_of(peer).zip(self.quorum_lag_us());
@@ -100,7 +101,7 @@ impl Core {
     }
 
     /// How much longer than usual a message of the peer may take.
-    fn allowance_us(&self, id: Id) -> u64 {
+    fn allowance_us(&self, id: NodeId) -> u64 {
         let is_excused = |_: &u64| self.is_leader() || !self.is_slow_alone(id);
         let lag_us = self.lag_of(id).filter(is_excused);
         lag_us.map_or(0, |lag_us| self.allow_for(lag_us))
@@ -118,7 +119,7 @@ impl Core {
     }
 
     /// How long a peer counts as heard after its last message.
-    pub(super) fn timeout_of(&self, id: Id) -> u64 {
+    pub(super) fn timeout_of(&self, id: NodeId) -> u64 {
         self.config.election_timeout_us + self.allowance_us(id)
     }
 
@@ -128,7 +129,7 @@ impl Core {
             return self.allowance_us(leader) > 0 && self.has_live_leader();
         }
         // If all live voters have answered, the vote is split, and no message is late.
-        let is_awaited = |id: &Id| {
+        let is_awaited = |id: &NodeId| {
             self.role() != Role::Candidate
                 || self.memberships.current().is_voter(*id)
                     && self

@@ -19,7 +19,8 @@ use crate::raft::quiesce::Offers;
 use crate::raft::read::Confirmations;
 use crate::raft::successor::{Reports, Standing};
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, Membership, Message, Output};
+use crate::raft::{Core, EntrySizes, Membership, Message, Output};
+use crate::types::NodeId;
 
 /// Limit on the appends to one peer per input. The next reply allows as many again, so the window
 /// still fills up, and the ring to the network needs room for only this many.
@@ -249,7 +250,7 @@ impl Core {
     }
 
     /// Continues to send to a peer whose entries were not [in memory](EntrySizes::in_memory).
-    pub(crate) fn entries_loaded(&mut self, now_us: u64, id: Id, sizes: &impl EntrySizes) {
+    pub(crate) fn entries_loaded(&mut self, now_us: u64, id: NodeId, sizes: &impl EntrySizes) {
         self.now_us = now_us;
         if self.is_leader()
             && let Some(at) = self.peer_index(id)
@@ -307,7 +308,12 @@ impl Core {
 impl Core {
     /// Notes that a follower replied in this term, and returns its index in `peers`. `None` if the
     /// reply is not for the current leadership; a later term ends the leadership.
-    pub(super) fn accept_reply(&mut self, from: Id, term: u64, confirmation: u64) -> Option<usize> {
+    pub(super) fn accept_reply(
+        &mut self,
+        from: NodeId,
+        term: u64,
+        confirmation: u64,
+    ) -> Option<usize> {
         if term > self.term() {
             self.become_follower(term, None);
             return None;
@@ -324,7 +330,7 @@ impl Core {
 
     pub(super) fn on_heartbeat_reply(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         confirmation: u64,
         sizes: &impl EntrySizes,
@@ -339,7 +345,7 @@ impl Core {
 
     pub(super) fn on_append_reply(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         confirmation: u64,
         outcome: Outcome,

@@ -36,7 +36,8 @@
 use std::cmp::Reverse;
 
 use crate::raft::lease::LeaseRequestId;
-use crate::raft::{Core, Id, Message};
+use crate::raft::{Core, Message};
+use crate::types::NodeId;
 
 /// Why a transfer was not begun. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,11 +56,11 @@ pub(crate) enum TransferRefused {
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     /// The node that is to lead; `None`: any voter.
-    to: Option<Id>,
+    to: Option<NodeId>,
     /// The voters that the leader has ruled out.
-    passed_over: Vec<Id>,
+    passed_over: Vec<NodeId>,
     /// The peers that have confirmed the pause, each with the time.
-    confirmed: Vec<(Id, u64)>,
+    confirmed: Vec<(NodeId, u64)>,
     /// The time until which the leader waits for one of the best voters to have the log.
     choosing_until_us: u64,
     /// The time at which the leader abandons the transfer, and continues to lead.
@@ -67,9 +68,9 @@ pub(super) struct Transfer {
     /// The time until which the leader waits for the peers in `forwarding`.
     forwarding_until_us: u64,
     /// The peers that may still have forwarded proposals.
-    forwarding: Vec<Id>,
+    forwarding: Vec<NodeId>,
     /// The node that was asked to campaign.
-    successor: Option<Id>,
+    successor: Option<NodeId>,
     /// A caller has asked for the transfer, so the next leader's host does not move the leadership
     /// again.
     by_request: bool,
@@ -108,7 +109,11 @@ impl Core {
     }
 
     /// Begins to transfer the leadership to a voter, or to the voter that can serve soonest.
-    pub(crate) fn transfer(&mut self, now_us: u64, to: Option<Id>) -> Result<(), TransferRefused> {
+    pub(crate) fn transfer(
+        &mut self,
+        now_us: u64,
+        to: Option<NodeId>,
+    ) -> Result<(), TransferRefused> {
         self.now_us = now_us;
         if !self.is_leader() {
             return Err(TransferRefused::NotLeader);
@@ -150,7 +155,7 @@ impl Core {
     }
 
     /// Begins a transfer to one of these voters, and returns whether the transfer has begun.
-    pub(super) fn transfer_among(&mut self, voters: Vec<Id>) -> bool {
+    pub(super) fn transfer_among(&mut self, voters: Vec<NodeId>) -> bool {
         let only = voters.first().copied().filter(|_| voters.len() == 1);
         if self.transfer(self.now_us, only).is_err() {
             return false;
@@ -186,7 +191,7 @@ impl Core {
     }
 
     /// During a transfer, the node that is to lead; the inner `None` stands for any voter.
-    pub(crate) fn transfer_target(&self) -> Option<Option<Id>> {
+    pub(crate) fn transfer_target(&self) -> Option<Option<NodeId>> {
         self.open_transfer().map(|transfer| transfer.to)
     }
 
@@ -198,11 +203,11 @@ impl Core {
     }
 
     /// Whether a node that may lead next is connected and answers.
-    fn has_successor(&self, to: Option<Id>) -> bool {
+    fn has_successor(&self, to: Option<NodeId>) -> bool {
         self.active_voters().any(|id| self.may_succeed(to, id))
     }
 
-    fn may_succeed(&self, to: Option<Id>, id: Id) -> bool {
+    fn may_succeed(&self, to: Option<NodeId>, id: NodeId) -> bool {
         let is_passed_over = self
             .open_transfer()
             .is_some_and(|it| it.passed_over.contains(&id));
@@ -220,7 +225,7 @@ impl Core {
     }
 
     /// A peer has forwarded its last proposals.
-    pub(super) fn on_paused(&mut self, from: Id, term: u64) {
+    pub(super) fn on_paused(&mut self, from: NodeId, term: u64) {
         let (is_current, now_us) = (term == self.term(), self.now_us);
         if let Some(transfer) = self.open_transfer_mut().filter(|_| is_current) {
             if transfer.forwarding.contains(&from) {
@@ -315,7 +320,7 @@ impl Core {
     }
 
     /// The connection to a peer was lost.
-    pub(super) fn on_successor_lost(&mut self, id: Id) {
+    pub(super) fn on_successor_lost(&mut self, id: NodeId) {
         let Some(transfer) = self.open_transfer_mut() else {
             return;
         };
@@ -339,7 +344,7 @@ impl Core {
     }
 
     /// Whether this node leads, and has asked `id` to lead the term after its own.
-    pub(super) fn transfers_to(&self, id: Id, term: u64) -> bool {
+    pub(super) fn transfers_to(&self, id: NodeId, term: u64) -> bool {
         let transfer = self.open_transfer();
         term == self.term() + 1 && transfer.is_some_and(|transfer| transfer.successor == Some(id))
     }
@@ -382,7 +387,7 @@ impl Core {
         self.transfers.pause = self.transfers.pause.filter(|pause| now_us < pause.until_us);
     }
 
-    pub(super) fn on_pause(&mut self, from: Id, term: u64, duration_us: u64) {
+    pub(super) fn on_pause(&mut self, from: NodeId, term: u64, duration_us: u64) {
         if !self.accept_leader(from, term) {
             return;
         }
@@ -396,7 +401,7 @@ impl Core {
     /// The leader asks this node to take over.
     pub(super) fn on_timeout_now(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         lease_request: u64,
         by_request: bool,

@@ -48,7 +48,8 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::{Core, CoreConfig, Id, Message};
+use crate::raft::{Core, CoreConfig, Message};
+use crate::types::NodeId;
 
 /// Lease requests whose send time is remembered. Grants of older requests no longer count.
 const MAX_REQUESTS: usize = 64;
@@ -87,7 +88,7 @@ struct SentRequest {
 
 #[derive(Debug)]
 struct Grant {
-    peer: Id,
+    peer: NodeId,
     /// The number of the latest request that the peer has granted.
     number: u64,
 }
@@ -165,7 +166,7 @@ impl Core {
         self.extend_lease(); // A sole voter needs no grant.
     }
 
-    pub(super) fn on_lease_grant(&mut self, from: Id, term: u64, number: u64) {
+    pub(super) fn on_lease_grant(&mut self, from: NodeId, term: u64, number: u64) {
         if term != self.term() || !self.is_leader() || number > self.leases.last_request {
             return;
         }
@@ -226,7 +227,13 @@ impl Core {
         self.leases.observed_us = now_us;
     }
 
-    pub(super) fn on_lease_request(&mut self, from: Id, term: u64, number: u64, duration_us: u64) {
+    pub(super) fn on_lease_request(
+        &mut self,
+        from: NodeId,
+        term: u64,
+        number: u64,
+        duration_us: u64,
+    ) {
         if !self.accept_leader(from, term)
             || self.config.lease_us.is_none()
             || duration_us > self.config.election_timeout_us

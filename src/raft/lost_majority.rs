@@ -15,13 +15,14 @@
 //! `testdata/members_reset.txt`
 
 use crate::raft::trace::Step;
-use crate::raft::{Core, Id, Membership, Proposed};
+use crate::raft::{Core, Membership, Proposed};
+use crate::types::NodeId;
 
 /// Why a node does not go on alone. Nothing has changed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResetRefused {
     /// The node leads, or has heard from this leader within an election timeout.
-    HasLeader { leader: Id },
+    HasLeader { leader: NodeId },
     /// The node is no member, or was removed.
     NotMember,
     /// The node may lack entries that it had acknowledged, or that its state machine has applied.

@@ -41,7 +41,8 @@
 use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
 use crate::raft::trace::Step;
-use crate::raft::{Core, Id, MAX_INDEX, Membership, Message};
+use crate::raft::{Core, MAX_INDEX, Membership, Message};
+use crate::types::NodeId;
 
 /// For how many election timeouts a leader still sends the log to a node that is no longer a
 /// member, so that the node learns of its removal.
@@ -126,14 +127,14 @@ impl Memberships {
     }
 
     /// Whether `id` votes in a membership that may still be in force on some node.
-    pub(super) fn may_campaign(&self, id: Id) -> bool {
+    pub(super) fn may_campaign(&self, id: NodeId) -> bool {
         self.all
             .iter()
             .any(|(_, membership)| membership.is_voter(id))
     }
 
     /// Whether no node but `id` votes in any of the memberships.
-    pub(super) fn is_sole_voter(&self, id: Id) -> bool {
+    pub(super) fn is_sole_voter(&self, id: NodeId) -> bool {
         let is_sole =
             |one: &Membership| one.voters == [id] && one.outgoing.iter().all(|&o| o == id);
         self.all.iter().all(|(_, membership)| is_sole(membership))
@@ -162,7 +163,7 @@ impl Core {
     }
 
     /// A peer has another directory than before: the peer's acknowledgements do not count any more.
-    pub(crate) fn peer_replaced(&mut self, id: Id) {
+    pub(crate) fn peer_replaced(&mut self, id: NodeId) {
         if let Some(progress) = self.peer_mut(id).and_then(Peer::progress_mut) {
             progress.forget_acknowledged();
         }
@@ -222,7 +223,7 @@ impl Core {
 
     /// Tells a campaigning node of its removal, if it was removed: its campaign shows that it does
     /// not know. Followers answer too, because the node may not know the leader.
-    pub(super) fn inform_former_member(&mut self, id: Id) {
+    pub(super) fn inform_former_member(&mut self, id: NodeId) {
         let (membership, current) = self.membership();
         if membership > 0 && membership <= self.commit() && !current.has(id) {
             let (term, index) = (self.term(), self.commit());

@@ -16,7 +16,6 @@
 //!
 //! | file | contents | thesis |
 //! |---|---|---|
-//! | `id.rs` | the id of a node | |
 //! | `message.rs` | the messages between nodes | figure 3.1 |
 //! | `output.rs` | what the core asks its caller to do | |
 //! | `mod.rs` | the entry points, the state, the dispatch of messages | |
@@ -64,7 +63,6 @@ mod fitness;
 mod follower;
 mod hand_over;
 mod heal;
-mod id;
 mod lag;
 mod leader;
 mod leader_transfer;
@@ -98,7 +96,6 @@ use std::sync::Arc;
 pub(crate) use self::change::ChangeRefused;
 pub(crate) use self::fitness::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::heal::DataLoss;
-pub(crate) use self::id::Id;
 pub(crate) use self::lag::{Lags, MAX_LAG_TIMEOUTS, is_much_slower};
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
@@ -130,6 +127,7 @@ use self::rng::Rng;
 use self::role::RoleState;
 use self::successor::Reports;
 use self::writes::{Action, Writes};
+use crate::types::NodeId;
 
 /// Exclusive upper bound for terms and indexes from peers. Sums of smaller ones do not overflow.
 const MAX_INDEX: u64 = 1 << 62;
@@ -143,7 +141,7 @@ pub(crate) trait EntrySizes {
 
     /// The last of the entries `first ..= last` that can be sent to `peer` without waiting for the
     /// disk. After `None`, the caller reads the entries and calls [`Core::entries_loaded`].
-    fn in_memory(&self, _peer: Id, _first: u64, last: u64) -> Option<u64> {
+    fn in_memory(&self, _peer: NodeId, _first: u64, last: u64) -> Option<u64> {
         Some(last)
     }
 
@@ -156,7 +154,7 @@ pub(crate) trait EntrySizes {
 /// The core's limits and times.
 #[derive(Clone, Debug)]
 pub(crate) struct CoreConfig {
-    pub(crate) id: Id,
+    pub(crate) id: NodeId,
     pub(crate) election_timeout_us: u64,
     pub(crate) heartbeat_us: u64,
     /// The least time between a transfer of the leadership and a transfer to a voter with a higher
@@ -182,7 +180,7 @@ pub(crate) struct CoreConfig {
 #[derive(Clone, Debug)]
 pub(crate) struct InitialState {
     pub(crate) term: u64,
-    pub(crate) vote: Option<Id>,
+    pub(crate) vote: Option<NodeId>,
     /// The last compacted entry and its term; zeros without compaction.
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
@@ -237,7 +235,7 @@ pub(crate) struct Proposed {
 /// A leader's view of a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Follower {
-    pub(crate) id: Id,
+    pub(crate) id: NodeId,
     pub(crate) matched: u64,
     pub(crate) next: u64,
     pub(crate) inflight_bytes: u64,
@@ -374,7 +372,7 @@ impl Core {
     pub(crate) fn receive(
         &mut self,
         now_us: u64,
-        from: Id,
+        from: NodeId,
         message: &Message,
         memberships: &[(u64, Membership)],
         sizes: &impl EntrySizes,
@@ -600,11 +598,11 @@ impl Core {
 
 /// The members.
 impl Core {
-    fn id(&self) -> Id {
+    fn id(&self) -> NodeId {
         self.config.id
     }
 
-    fn is_voter(&self, id: Id) -> bool {
+    fn is_voter(&self, id: NodeId) -> bool {
         self.memberships.current().is_voter(id)
     }
 
@@ -627,7 +625,7 @@ impl Core {
 
 /// Output.
 impl Core {
-    fn send(&mut self, to: Id, message: Message) {
+    fn send(&mut self, to: NodeId, message: Message) {
         self.record(Step::Send { to, message });
         self.outputs.push_back(Output::Send { to, message });
     }
@@ -642,7 +640,7 @@ impl Core {
     }
 
     /// Sends a message that depends on `write`: now, or when that write is durable.
-    fn send_when_durable(&mut self, write: u64, to: Id, message: Message) {
+    fn send_when_durable(&mut self, write: u64, to: NodeId, message: Message) {
         if self.writes.is_durable(write) {
             self.send(to, message);
         } else {
@@ -665,7 +663,7 @@ impl Core {
 
     /// Sends a message, and replaces the previous message if that is superfluous now:
     /// acknowledgements are cumulative, so a flush needs to release only the last acknowledgement.
-    fn send_or_replace(&mut self, to: Id, message: Message) {
+    fn send_or_replace(&mut self, to: NodeId, message: Message) {
         if let Some(Output::Send {
             to: last_to,
             message: last,

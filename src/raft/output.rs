@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::raft::{Id, Message, Role};
+use crate::raft::{Message, Role};
+use crate::types::NodeId;
 
 /// An action for the caller. Actions are carried out in order; writes are numbered, and
 /// [`Core::persisted`] reports the durable writes.
@@ -14,7 +15,7 @@ pub(crate) enum Output {
     SaveVote {
         write: u64,
         term: u64,
-        vote: Option<Id>,
+        vote: Option<NodeId>,
     },
     /// Remove all entries after `after` from the log.
     Truncate { write: u64, after: u64 },
@@ -23,11 +24,11 @@ pub(crate) enum Output {
     /// Append the empty first entry of this leader's term.
     AppendTermStart { write: u64, index: u64, term: u64 },
     /// Send a message. For an append, the caller adds the entries from the log.
-    Send { to: Id, message: Message },
+    Send { to: NodeId, message: Message },
     /// Everything up to `index` is committed.
     Commit { index: u64 },
     /// Send a snapshot to a peer whose next entry is no longer in the log.
-    SendSnapshot { to: Id },
+    SendSnapshot { to: NodeId },
     /// Replace the whole log with the snapshot that was just received. The snapshot ends with entry
     /// `index` of `term`, and is committed.
     Install { write: u64, index: u64, term: u64 },
@@ -39,10 +40,10 @@ pub(crate) enum Output {
     Lost { write: u64, upto: u64, term: u64 },
     /// A follower lacks entries that it had acknowledged to this leader. The acknowledgements do
     /// not count any more.
-    FollowerLost { id: Id, acknowledged: u64 },
+    FollowerLost { id: NodeId, acknowledged: u64 },
     /// The committed entry `index` conflicts with the entry that `leader` has committed. The node
     /// has excluded itself: record the exclusion.
-    Diverged { leader: Id, index: u64 },
+    Diverged { leader: NodeId, index: u64 },
     /// Answer all reads up to `request_id` once `index` is applied.
     ReadReady { request_id: u64, index: u64 },
     /// Fail all reads up to `request_id`.
@@ -51,13 +52,14 @@ pub(crate) enum Output {
     Role {
         role: Role,
         term: u64,
-        leader: Option<Id>,
+        leader: Option<NodeId>,
     },
 }
 
 impl fmt::Display for Output {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let or_none = |id: &Option<Id>| id.map_or_else(|| "none".to_owned(), |id| id.to_string());
+        let or_none =
+            |id: &Option<NodeId>| id.map_or_else(|| "none".to_owned(), |id| id.to_string());
         match self {
             Self::SaveVote { write, term, vote } => {
                 write!(f, "write {write}: term={term} vote={}", or_none(vote))

@@ -4,12 +4,13 @@
 
 use crate::raft::progress::Progress;
 use crate::raft::slow_links::Link;
-use crate::raft::{Core, CoreConfig, Id};
+use crate::raft::{Core, CoreConfig};
+use crate::types::NodeId;
 
 /// Each public field but the id belongs to the one file that its comment names.
 #[derive(Debug)]
 pub(super) struct Peer {
-    pub(super) id: Id,
+    pub(super) id: NodeId,
     /// When the peer last replied to this node as its leader.
     contact_us: u64,
     /// Boxed, so that followers stay small.
@@ -24,7 +25,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    pub(super) fn new(id: Id) -> Self {
+    pub(super) fn new(id: NodeId) -> Self {
         Self {
             id,
             contact_us: 0,
@@ -79,15 +80,15 @@ impl Peer {
 
 /// Lookups. Code that sends to a peer names the peer by its index in `peers`.
 impl Core {
-    pub(super) fn peer(&self, id: Id) -> Option<&Peer> {
+    pub(super) fn peer(&self, id: NodeId) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.id == id)
     }
 
-    pub(super) fn peer_mut(&mut self, id: Id) -> Option<&mut Peer> {
+    pub(super) fn peer_mut(&mut self, id: NodeId) -> Option<&mut Peer> {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
 
-    pub(super) fn peer_index(&self, id: Id) -> Option<usize> {
+    pub(super) fn peer_index(&self, id: NodeId) -> Option<usize> {
         self.peers.iter().position(|peer| peer.id == id)
     }
 

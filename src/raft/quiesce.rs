@@ -37,7 +37,8 @@
 
 use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
-use crate::raft::{Core, Id, Message};
+use crate::raft::{Core, Message};
+use crate::types::NodeId;
 
 /// A follower stays quiescent for this many election timeouts at most: a minute, with the default
 /// timeout.
@@ -94,7 +95,7 @@ impl Core {
     }
 
     /// A message other than an offer or an acceptance has arrived.
-    pub(super) fn disturb_quiescence(&mut self, from: Id, message: &Message) {
+    pub(super) fn disturb_quiescence(&mut self, from: NodeId, message: &Message) {
         if let Message::Rest { .. } | Message::Resting { .. } = message {
             return;
         }
@@ -117,7 +118,7 @@ impl Core {
 
     /// The host of a connected peer has shown no sign of life for `silent_us`: heartbeats and
     /// timers have to show whether the peer is there.
-    pub(crate) fn peer_silent(&mut self, now_us: u64, id: Id, silent_us: u64) {
+    pub(crate) fn peer_silent(&mut self, now_us: u64, id: NodeId, silent_us: u64) {
         self.now_us = now_us;
         if !self.is_quiescent() {
             return;
@@ -193,7 +194,7 @@ impl Core {
         true
     }
 
-    pub(super) fn on_quiescence_accepted(&mut self, from: Id, term: u64, number: u64) {
+    pub(super) fn on_quiescence_accepted(&mut self, from: NodeId, term: u64, number: u64) {
         let Some(at) = self.accept_reply(from, term, 0) else {
             return;
         };
@@ -299,7 +300,13 @@ impl Core {
 /// As a follower.
 impl Core {
     /// The leader has nothing to do, and its log ends with the committed entry `commit`.
-    pub(super) fn on_quiescence_offer(&mut self, from: Id, term: u64, commit: u64, number: u64) {
+    pub(super) fn on_quiescence_offer(
+        &mut self,
+        from: NodeId,
+        term: u64,
+        commit: u64,
+        number: u64,
+    ) {
         if !self.accept_leader(from, term) {
             if term < self.term() {
                 self.reply_to_heartbeat(from, 0);

@@ -3,10 +3,11 @@
 //!
 //! Elections, commits, confirmations, leases and check-quorum all decide through [`Membership`].
 
-use crate::raft::Id;
+use crate::types::NodeId;
 
-/// Marks the id of a node that had another directory. No node has such an id.
-pub(crate) const NAMESAKE: u64 = 1 << 63;
+/// Stands for an earlier node that had this node's id and another directory. No peer has this id.
+/// One id suffices, because a node renames only its own id.
+pub(crate) const NAMESAKE: NodeId = NodeId::NONE;
 
 /// The result of a vote so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,24 +22,24 @@ pub(crate) enum Tally {
 /// never count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
-    pub(crate) voters: Vec<Id>,
-    pub(crate) outgoing: Vec<Id>,
-    pub(crate) learners: Vec<Id>,
+    pub(crate) voters: Vec<NodeId>,
+    pub(crate) outgoing: Vec<NodeId>,
+    pub(crate) learners: Vec<NodeId>,
     /// `(member, priority)`, for the members with a priority (`rank.rs`).
-    pub(crate) priorities: Vec<(Id, u16)>,
+    pub(crate) priorities: Vec<(NodeId, u16)>,
 }
 
 /// Whether `ids` contains all of `others`.
-pub(super) fn contains_all(ids: &[Id], others: &[Id]) -> bool {
+pub(super) fn contains_all(ids: &[NodeId], others: &[NodeId]) -> bool {
     others.iter().all(|id| ids.contains(id))
 }
 
-fn majority(voters: &[Id]) -> usize {
+fn majority(voters: &[NodeId]) -> usize {
     voters.len() / 2 + 1
 }
 
 /// The highest index that a majority has reached; `u64::MAX`, no restriction, without voters.
-fn majority_index(voters: &[Id], index_of: &impl Fn(Id) -> u64) -> u64 {
+fn majority_index(voters: &[NodeId], index_of: &impl Fn(NodeId) -> u64) -> u64 {
     if voters.is_empty() {
         return u64::MAX;
     }
@@ -52,7 +53,7 @@ fn majority_index(voters: &[Id], index_of: &impl Fn(Id) -> u64) -> u64 {
         .unwrap_or(0)
 }
 
-fn tally(voters: &[Id], vote: &impl Fn(Id) -> Option<bool>) -> Tally {
+fn tally(voters: &[NodeId], vote: &impl Fn(NodeId) -> Option<bool>) -> Tally {
     let count = |granted| {
         let votes = voters.iter().map(|&id| vote(id));
         votes.filter(|&vote| vote == Some(granted)).count()
@@ -67,7 +68,7 @@ fn tally(voters: &[Id], vote: &impl Fn(Id) -> Option<bool>) -> Tally {
 }
 
 impl Membership {
-    pub(crate) fn of_voters(voters: Vec<Id>) -> Self {
+    pub(crate) fn of_voters(voters: Vec<NodeId>) -> Self {
         Self {
             voters,
             ..Self::default()
@@ -76,12 +77,12 @@ impl Membership {
 
     /// The highest index that a quorum has reached; `index_of` returns the index of each voter.
     /// Confirmations and other numbers that only rise are counted in the same way.
-    pub(crate) fn quorum_index(&self, index_of: impl Fn(Id) -> u64) -> u64 {
+    pub(crate) fn quorum_index(&self, index_of: impl Fn(NodeId) -> u64) -> u64 {
         majority_index(&self.voters, &index_of).min(majority_index(&self.outgoing, &index_of))
     }
 
     /// Counts votes: `vote` returns `None` for a voter that has not replied.
-    pub(crate) fn tally(&self, vote: impl Fn(Id) -> Option<bool>) -> Tally {
+    pub(crate) fn tally(&self, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
         match (tally(&self.voters, &vote), tally(&self.outgoing, &vote)) {
             (Tally::Won, Tally::Won) => Tally::Won,
             (Tally::Lost, _) | (_, Tally::Lost) => Tally::Lost,
@@ -89,24 +90,24 @@ impl Membership {
         }
     }
 
-    pub(crate) fn is_voter(&self, id: Id) -> bool {
+    pub(crate) fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    pub(super) fn priority(&self, id: Id) -> Option<u16> {
+    pub(super) fn priority(&self, id: NodeId) -> Option<u16> {
         let mut priorities = self.priorities.iter();
         priorities.find(|one| one.0 == id).map(|one| one.1)
     }
 
-    pub(crate) fn has(&self, id: Id) -> bool {
+    pub(crate) fn has(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
     /// Returns these members with `id` renamed, because the id means an earlier node with the same
     /// id and another directory.
-    pub(crate) fn with_namesake(&self, id: Id) -> Self {
-        let renamed = |ids: &[Id]| -> Vec<Id> {
-            let name = |&one: &Id| if one == id { Id(id.0 | NAMESAKE) } else { one };
+    pub(crate) fn with_namesake(&self, id: NodeId) -> Self {
+        let renamed = |ids: &[NodeId]| -> Vec<NodeId> {
+            let name = |&one: &NodeId| if one == id { NAMESAKE } else { one };
             ids.iter().map(name).collect()
         };
         Self {
@@ -145,7 +146,7 @@ impl Membership {
     }
 
     /// All members, each once. Every member gets the log.
-    pub(crate) fn members(&self) -> impl Iterator<Item = Id> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = NodeId> {
         let outgoing = self.outgoing.iter().filter(|id| !self.voters.contains(id));
         let learners = self.learners.iter().filter(|id| !self.is_voter(**id));
         self.voters.iter().chain(outgoing).chain(learners).copied()
@@ -182,17 +183,17 @@ mod tests {
             priorities: Vec::new(),
         };
         let reached =
-            |ids: &'static [u64]| joint.quorum_index(move |id| u64::from(ids.contains(&id.0)));
+            |ids: &'static [u32]| joint.quorum_index(move |id| u64::from(ids.contains(&id.0)));
         assert_eq!(reached(&[1, 2]), 0, "no majority of the outgoing voters");
         assert_eq!(reached(&[4, 5]), 0, "no majority of the incoming voters");
         assert_eq!(reached(&[1, 3, 4]), 1);
         assert_eq!(reached(&[1, 2, 6]), 0, "a learner never counts");
         assert_eq!(
-            joint.tally(|id| (id <= Id(2)).then_some(true)),
+            joint.tally(|id| (id <= NodeId(2)).then_some(true)),
             Tally::Pending
         );
         assert_eq!(
-            joint.tally(|id| (id >= Id(4)).then_some(false)),
+            joint.tally(|id| (id >= NodeId(4)).then_some(false)),
             Tally::Lost
         );
         assert_eq!(joint.members().collect::<Vec<_>>(), ids(1..=6));
@@ -202,14 +203,17 @@ mod tests {
     fn half_of_an_even_group_decides_nothing() {
         let four = Membership::of_voters(ids([1, 2, 3, 4]));
         assert_eq!(
-            four.tally(|id| (id <= Id(2)).then_some(true)),
+            four.tally(|id| (id <= NodeId(2)).then_some(true)),
             Tally::Pending
         );
         assert_eq!(
-            four.tally(|id| (id <= Id(2)).then_some(false)),
+            four.tally(|id| (id <= NodeId(2)).then_some(false)),
             Tally::Lost,
             "three votes are out of reach"
         );
-        assert_eq!(four.tally(|id| (id <= Id(3)).then_some(true)), Tally::Won);
+        assert_eq!(
+            four.tally(|id| (id <= NodeId(3)).then_some(true)),
+            Tally::Won
+        );
     }
 }

@@ -12,8 +12,9 @@
 //!
 //! `tests/rank.rs`
 
-use crate::raft::{Core, Id};
+use crate::raft::Core;
 use crate::types;
+use crate::types::NodeId;
 
 /// The delay of an outranked node's campaign, in election timeouts.
 const OUTRANKED_TIMEOUTS: u64 = 2;
@@ -62,7 +63,7 @@ impl Rank {
 
 impl Core {
     /// The rank of this node or of a peer.
-    pub(super) fn rank(&self, id: Id) -> Rank {
+    pub(super) fn rank(&self, id: NodeId) -> Rank {
         Rank {
             condition: self.condition(id),
             is_host_quick: !self.has_slow_host(id),
@@ -71,7 +72,7 @@ impl Core {
     }
 
     /// Only a leader knows the logs and the delays of its peers.
-    fn condition(&self, id: Id) -> Condition {
+    fn condition(&self, id: NodeId) -> Condition {
         let delays = self.delays_of(id);
         if id == self.id() {
             if self.is_stall(delays.apply_us, 0) {
@@ -101,7 +102,7 @@ impl Core {
     }
 
     /// As a leader: whether a peer could lead right away, about as well as this node.
-    pub(crate) fn is_fit_to_lead(&self, id: Id) -> bool {
+    pub(crate) fn is_fit_to_lead(&self, id: NodeId) -> bool {
         self.rank(id).is_fit()
     }
 

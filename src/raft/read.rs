@@ -30,7 +30,8 @@
 use crate::lazy_deque::LazyDeque;
 use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;
-use crate::raft::{Core, Id, Message, Output};
+use crate::raft::{Core, Message, Output};
+use crate::types::NodeId;
 
 /// A follower sends this many requests without keeping a distance.
 const FORWARD_BURST: usize = 8;
@@ -62,9 +63,9 @@ pub(super) enum Reader {
     /// This node.
     Own,
     /// A follower or learner that asked for its own reads.
-    Peer(Id),
+    Peer(NodeId),
     /// A peer that asks how far it must heal.
-    HealingPeer(Id),
+    HealingPeer(NodeId),
 }
 
 /// A read that waits for its leader's confirmation.
@@ -239,7 +240,7 @@ impl Core {
         }
     }
 
-    fn ask_for_read_index(&mut self, leader: Id, request_id: u64) {
+    fn ask_for_read_index(&mut self, leader: NodeId, request_id: u64) {
         self.reads.asked_us = self.now_us;
         let term = self.term();
         self.send(leader, Message::ReadIndex { term, request_id });
@@ -247,7 +248,7 @@ impl Core {
 
     pub(super) fn on_read_index_reply(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         request_id: u64,
         index: Option<u64>,
@@ -307,7 +308,7 @@ impl Core {
 
 /// The leader's side of reads.
 impl Core {
-    pub(super) fn on_read_index(&mut self, from: Id, term: u64, request_id: u64) {
+    pub(super) fn on_read_index(&mut self, from: NodeId, term: u64, request_id: u64) {
         self.reads.count_read_of_peer();
         let knows_commit = self.is_leader() && term == self.term() && self.has_committed_in_term();
         let peer = self.peer_index(from);
@@ -326,7 +327,7 @@ impl Core {
     pub(crate) fn read_with_confirmation(
         &mut self,
         now_us: u64,
-        from: Id,
+        from: NodeId,
         term: u64,
         request_id: u64,
     ) {

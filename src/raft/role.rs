@@ -9,14 +9,15 @@ use crate::raft::election::Votes;
 use crate::raft::leader::Leader;
 use crate::raft::trace::Step;
 use crate::raft::writes::Action;
-use crate::raft::{Core, Id, Output, Role};
+use crate::raft::{Core, Output, Role};
+use crate::types::NodeId;
 
 /// The node's term, and its part in that term.
 #[derive(Debug)]
 pub(super) struct RoleState {
     term: u64,
-    vote: Option<Id>,
-    leader: Option<Id>,
+    vote: Option<NodeId>,
+    leader: Option<NodeId>,
     /// The number of terms that the node has adopted since it last knew a leader.
     leaderless_terms: u32,
     current: Current,
@@ -34,7 +35,7 @@ enum Current {
 }
 
 impl RoleState {
-    pub(super) fn new(term: u64, vote: Option<Id>, may_campaign: bool) -> Self {
+    pub(super) fn new(term: u64, vote: Option<NodeId>, may_campaign: bool) -> Self {
         Self {
             term,
             vote,
@@ -100,11 +101,11 @@ impl Core {
         self.role.term
     }
 
-    pub(super) fn vote(&self) -> Option<Id> {
+    pub(super) fn vote(&self) -> Option<NodeId> {
         self.role.vote
     }
 
-    pub(crate) fn leader(&self) -> Option<Id> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.role.leader
     }
 
@@ -150,7 +151,7 @@ impl Core {
 /// Changes.
 impl Core {
     /// Follows `leader` in `term`, which must not be below the node's own term.
-    pub(super) fn become_follower(&mut self, term: u64, leader: Option<Id>) {
+    pub(super) fn become_follower(&mut self, term: u64, leader: Option<NodeId>) {
         let (old_role, old_term, old_leader) = (self.role(), self.term(), self.leader());
         assert!(old_term <= term, "from term {old_term} back to {term}");
         if term > old_term {
@@ -180,7 +181,7 @@ impl Core {
     }
 
     /// Adopts the later term of a candidate, with one write for the term and the vote.
-    pub(super) fn become_voter(&mut self, term: u64, vote: Option<Id>) {
+    pub(super) fn become_voter(&mut self, term: u64, vote: Option<NodeId>) {
         assert!(!self.is_leader(), "a leader votes in term {term}");
         self.save_vote(term, vote);
         self.role.current = Current::following(self.may_campaign());
@@ -226,7 +227,7 @@ impl Core {
     }
 
     /// Adopts a term and a vote in that term. Within a term the vote is never changed or cleared.
-    pub(super) fn save_vote(&mut self, term: u64, vote: Option<Id>) {
+    pub(super) fn save_vote(&mut self, term: u64, vote: Option<NodeId>) {
         let role = &mut self.role;
         assert!(
             term > role.term || role.vote.is_none() || role.vote == vote,

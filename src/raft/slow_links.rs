@@ -13,7 +13,8 @@
 //! Probes are repeated, because a group that takes no input drops them. Only the latest probe stays
 //! queued for the link.
 
-use crate::raft::{Core, Id, Message, Role};
+use crate::raft::{Core, Message, Role};
+use crate::types::NodeId;
 
 /// A small message overtakes the frames that the kernel has not taken, so the message waits for
 /// this many frames at most. A peer that sends more frames, for other groups, has nothing to say to
@@ -72,7 +73,7 @@ impl Core {
 impl Core {
     /// A long frame of the peer is arriving, and its heartbeats or replies wait behind the frame.
     /// The arriving bytes count as a contact, but confirm no read and no lease.
-    pub(crate) fn peer_sending(&mut self, now_us: u64, id: Id, frame: u64) {
+    pub(crate) fn peer_sending(&mut self, now_us: u64, id: NodeId, frame: u64) {
         self.now_us = now_us;
         if self.is_quiescent() || self.is_excluded() || !self.excuses_silence(id, frame) {
             return;
@@ -86,7 +87,7 @@ impl Core {
 
     /// Counts a long frame of the peer, and returns whether a message may still wait behind the
     /// frame.
-    fn excuses_silence(&mut self, id: Id, frame: u64) -> bool {
+    fn excuses_silence(&mut self, id: NodeId, frame: u64) -> bool {
         let Some(at) = self.peer_index(id) else {
             return false;
         };
@@ -111,7 +112,7 @@ impl Core {
     }
 
     /// Frames wait for the link to the peer. The caller repeats this call while frames wait.
-    pub(crate) fn peer_congested(&mut self, now_us: u64, id: Id) {
+    pub(crate) fn peer_congested(&mut self, now_us: u64, id: NodeId) {
         if let Some(at) = self.peer_index(id) {
             self.peers[at].link.congested_until_us = now_us + self.config.election_timeout_us;
         }

@@ -13,7 +13,8 @@
 use crate::raft::message::Outcome;
 use crate::raft::progress::Mode;
 use crate::raft::trace::Step;
-use crate::raft::{Core, EntrySizes, Id, MAX_INDEX, Membership, Message, Output};
+use crate::raft::{Core, EntrySizes, MAX_INDEX, Membership, Message, Output};
+use crate::types::NodeId;
 
 /// On any node.
 impl Core {
@@ -103,7 +104,7 @@ impl Core {
     pub(crate) fn snapshot_sent(
         &mut self,
         now_us: u64,
-        to: Id,
+        to: NodeId,
         index: u64,
         sizes: &impl EntrySizes,
     ) {
@@ -118,7 +119,7 @@ impl Core {
 
     /// A snapshot could not be sent. The next attempt follows a heartbeat reply of the peer after
     /// an election timeout.
-    pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: Id) {
+    pub(crate) fn snapshot_failed(&mut self, now_us: u64, to: NodeId) {
         self.now_us = now_us;
         if let Some(at) = self.peer_awaiting_snapshot(to) {
             let retry_us = now_us + self.config.election_timeout_us;
@@ -126,7 +127,7 @@ impl Core {
         }
     }
 
-    fn peer_awaiting_snapshot(&self, id: Id) -> Option<usize> {
+    fn peer_awaiting_snapshot(&self, id: NodeId) -> Option<usize> {
         let at = self.peer_index(id)?;
         matches!(self.peers[at].progress()?.mode(), Mode::Snapshot { .. }).then_some(at)
     }

@@ -5,7 +5,8 @@
 //! nodes share moves no leadership, and delays no transfer and no change of the members.
 
 use crate::raft::fitness::Delays;
-use crate::raft::{Core, Id, Membership};
+use crate::raft::{Core, Membership};
+use crate::types::NodeId;
 
 /// One write can take this many times as long as another on the same disk: a vote or a new segment
 /// needs several flushes.
@@ -39,7 +40,7 @@ impl Standing {
 
 #[derive(Debug)]
 struct Report {
-    from: Id,
+    from: NodeId,
     at_us: u64,
     delays: Delays,
 }
@@ -47,7 +48,7 @@ struct Report {
 /// The facts.
 impl Core {
     /// Takes a follower's report.
-    pub(crate) fn peer_delays(&mut self, now_us: u64, from: Id, delays: Delays) {
+    pub(crate) fn peer_delays(&mut self, now_us: u64, from: NodeId, delays: Delays) {
         let (reports, peers) = (&mut self.reports.0, &self.peers);
         let is_peer = |id| peers.iter().any(|peer| peer.id == id);
         reports.retain(|report| report.from != from && is_peer(report.from));
@@ -61,7 +62,7 @@ impl Core {
     }
 
     /// The delays of this node or of a peer.
-    pub(super) fn delays_of(&self, id: Id) -> Delays {
+    pub(super) fn delays_of(&self, id: NodeId) -> Delays {
         if id == self.id() {
             return self.own_delays();
         }
@@ -92,7 +93,7 @@ impl Core {
     /// How long a transfer of the leadership may take. Proposals wait meanwhile, so only the disks
     /// that the transfer needs count: the disks of this node, of the successor `to`, and of the
     /// fastest quorum.
-    pub(super) fn transfer_time_us(&self, to: Option<Id>) -> u64 {
+    pub(super) fn transfer_time_us(&self, to: Option<NodeId>) -> u64 {
         let write_us = |id| match self.reports.0.iter().find(|it| it.from == id) {
             _ if id == self.id() => self.own_delays().write_us,
             _ if !self.is_active(id) => u64::MAX,
@@ -126,7 +127,7 @@ impl Core {
 
 /// The questions.
 impl Core {
-    pub(super) fn is_active(&self, id: Id) -> bool {
+    pub(super) fn is_active(&self, id: NodeId) -> bool {
         self.is_connected(id) && self.peer(id).is_some_and(|peer| self.is_heard(peer))
     }
 
@@ -137,12 +138,12 @@ impl Core {
     }
 
     /// [`Core::is_stall`] beside a peer, whose work would also wait for the lag of its host.
-    fn is_stalled_beside(&self, delay_us: u64, id: Id, other_us: u64) -> bool {
+    fn is_stalled_beside(&self, delay_us: u64, id: NodeId, other_us: u64) -> bool {
         self.is_stall(delay_us, other_us.max(self.lag_of(id).unwrap_or(0)))
     }
 
     /// Whether a peer's disk or state machine is stalled, beside the delays of this leader.
-    pub(super) fn is_stalled(&self, id: Id) -> bool {
+    pub(super) fn is_stalled(&self, id: NodeId) -> bool {
         self.is_stall(
             self.delays_of(id).waiting_us(),
             self.own_delays().expected_us(),
@@ -150,7 +151,7 @@ impl Core {
     }
 
     /// Whether a peer has the log, up to what was committed within about an election timeout.
-    pub(crate) fn has_caught_up(&self, id: Id) -> bool {
+    pub(crate) fn has_caught_up(&self, id: NodeId) -> bool {
         let Some(at) = self.peer_index(id).filter(|_| self.is_leader()) else {
             return false;
         };
@@ -160,7 +161,7 @@ impl Core {
     }
 
     /// Whether a peer would do much better than this leader's stalled state machine.
-    pub(super) fn would_relieve(&self, id: Id) -> bool {
+    pub(super) fn would_relieve(&self, id: NodeId) -> bool {
         let (own, other) = (self.own_delays(), self.delays_of(id));
         // A node that has started later has waited less, although it has more to apply.
         let is_ahead = other.apply_us == 0 || other.applied > own.applied;
@@ -171,7 +172,7 @@ impl Core {
     }
 
     /// Whether this leader's disk is stalled beside that of a peer.
-    pub(super) fn has_better_disk(&self, id: Id) -> bool {
+    pub(super) fn has_better_disk(&self, id: NodeId) -> bool {
         let other = self.delays_of(id);
         // The peer's last write may be from an outage of all disks, and this leader causes no
         // further write.
@@ -187,7 +188,7 @@ impl Core {
     }
 
     /// Whether a node would acknowledge the next entry about as soon as this leader's disk.
-    fn can_commit(&self, id: Id) -> bool {
+    fn can_commit(&self, id: NodeId) -> bool {
         let own = self.own_delays();
         let is_stalled = self.is_stall(self.delays_of(id).disk_us, own.disk_us.max(own.write_us));
         id == self.id() || self.has_caught_up(id) && !is_stalled
@@ -195,7 +196,7 @@ impl Core {
 
     /// A voter of `members` that the commands would have to wait for; a voter that answers, if
     /// possible.
-    pub(super) fn awaited_voter(&self, members: &Membership) -> Option<Id> {
+    pub(super) fn awaited_voter(&self, members: &Membership) -> Option<NodeId> {
         let mut voters = members.voters.iter().copied();
         if voters.clone().all(|id| self.is_stalled(id)) {
             return voters.next();
@@ -209,19 +210,19 @@ impl Core {
     }
 
     /// Whether this leader is too new to know a connected peer's position.
-    pub(super) fn awaits_position_of(&self, id: Id) -> bool {
+    pub(super) fn awaits_position_of(&self, id: NodeId) -> bool {
         let is_unknown = self.peer(id).is_some_and(|peer| peer.matched() == 0);
         is_unknown && self.is_connected(id) && self.role.leading().standing.aged_commit == 0
     }
 
     /// The other voters that answer.
-    pub(super) fn active_voters(&self) -> impl Iterator<Item = Id> + Clone {
+    pub(super) fn active_voters(&self) -> impl Iterator<Item = NodeId> + Clone {
         let ids = self.peers.iter().map(|peer| peer.id);
         ids.filter(|id| self.is_active(*id) && self.memberships.current().is_voter(*id))
     }
 
     /// A stalled voter that would lead after a transfer to `to`, because there is no other choice.
-    pub(crate) fn stalled_successor(&self, to: Option<Id>) -> Option<Id> {
+    pub(crate) fn stalled_successor(&self, to: Option<NodeId>) -> Option<NodeId> {
         let mut choices = self
             .active_voters()
             .filter(|id| to.is_none_or(|to| to == *id));

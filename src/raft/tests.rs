@@ -30,15 +30,21 @@ mod rank;
 mod slow;
 mod votes;
 
-use crate::raft::{Core, Id};
+use crate::raft::Core;
+use crate::types::NodeId;
 
 /// The ids of the nodes with these numbers.
-pub(super) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<Id> {
-    numbers.into_iter().map(Id).collect()
+pub(super) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
+    numbers.into_iter().map(node_id).collect()
+}
+
+/// The id of the node with this number. The model of a cluster counts its nodes in `u64`.
+pub(super) fn node_id(number: u64) -> NodeId {
+    NodeId::from_u64(number).expect("a test has few nodes")
 }
 
 /// Node 1 of three, connected to the others.
 fn connected(mut core: Core) -> Core {
-    (2..=3).for_each(|id| core.peer_up(0, Id(id), &cluster::Log::default()));
+    (2..=3).for_each(|id| core.peer_up(0, node_id(id), &cluster::Log::default()));
     core
 }

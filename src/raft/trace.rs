@@ -6,7 +6,8 @@
 
 #[cfg(feature = "sim")]
 use crate::raft::Role;
-use crate::raft::{Core, Id, Membership, Message};
+use crate::raft::{Core, Membership, Message};
+use crate::types::NodeId;
 
 /// A step of a node.
 #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "nobody reads it"))]
@@ -25,11 +26,11 @@ pub(crate) enum Step {
     /// A leader commits.
     Commit,
     Send {
-        to: Id,
+        to: NodeId,
         message: Message,
     },
     Receive {
-        from: Id,
+        from: NodeId,
         message: Message,
     },
     /// A candidate saves its vote for itself.
@@ -46,7 +47,7 @@ pub(crate) enum Step {
     },
     /// A peer needs a snapshot, which ends with entry `index` or a later entry.
     SendSnapshot {
-        to: Id,
+        to: NodeId,
         index: u64,
     },
     ReceiveSnapshot {
@@ -61,11 +62,11 @@ pub(crate) enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Transition {
     pub(crate) step: Step,
-    pub(crate) id: Id,
+    pub(crate) id: NodeId,
     pub(crate) role: Role,
-    pub(crate) leader: Option<Id>,
+    pub(crate) leader: Option<NodeId>,
     pub(crate) term: u64,
-    pub(crate) vote: Option<Id>,
+    pub(crate) vote: Option<NodeId>,
     pub(crate) commit: u64,
     pub(crate) last: u64,
     pub(crate) members: Membership,

@@ -13,7 +13,8 @@
 
 use crate::raft::lease::LeaseRequestId;
 use crate::raft::log::LogId;
-use crate::raft::{Core, Id, Message, Role};
+use crate::raft::{Core, Message, Role};
+use crate::types::NodeId;
 
 impl Core {
     /// Whether this node heard from its leader within the last election timeout, or is quiescent
@@ -34,7 +35,7 @@ impl Core {
 
     /// The vote rule: whether the candidate `from`, whose log ends with `last`, may get the vote in
     /// `term`.
-    fn may_vote_for(&self, from: Id, term: u64, last: LogId) -> bool {
+    fn may_vote_for(&self, from: NodeId, term: u64, last: LogId) -> bool {
         let has_vote = match self.vote() {
             _ if term > self.term() => true,
             Some(candidate) => candidate == from,
@@ -45,7 +46,7 @@ impl Core {
 
     /// Whether this node ignores the candidates of a later term. `ended`: the leader of the term
     /// before, with this last lease request, has asked for the election.
-    fn ignores_candidate(&self, from: Id, term: u64, ended: Option<LeaseRequestId>) -> bool {
+    fn ignores_candidate(&self, from: NodeId, term: u64, ended: Option<LeaseRequestId>) -> bool {
         let has_live_leader = match (self.role(), ended) {
             (Role::Leader, _) => ended.is_none() || !self.transfers_to(from, term),
             (_, Some(_)) => false,
@@ -63,7 +64,7 @@ impl Core {
     /// leader of the term before has asked for the election, after this request for a lease.
     pub(super) fn on_vote(
         &mut self,
-        from: Id,
+        from: NodeId,
         term: u64,
         pre: bool,
         last: LogId,
@@ -117,7 +118,7 @@ impl Core {
     }
 
     /// Replies once the term and vote that the reply depends on are durable.
-    fn reply_to_vote(&mut self, to: Id, term: u64, pre: bool, granted: bool) {
+    fn reply_to_vote(&mut self, to: NodeId, term: u64, pre: bool, granted: bool) {
         let reply = Message::VoteReply { term, pre, granted };
         self.send_when_durable(self.writes.vote(), to, reply);
     }

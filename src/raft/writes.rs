@@ -20,7 +20,8 @@
 //! `sim/invariants/promises.rs` compares each message that is sent with its sender's disk.
 
 use crate::lazy_deque::LazyDeque;
-use crate::raft::{Id, Message};
+use crate::raft::Message;
+use crate::types::NodeId;
 
 /// Limit on deferred messages. Further messages are dropped, as the network may drop any message: a
 /// peer that keeps sending requests while the disk is stalled costs no memory.
@@ -34,7 +35,7 @@ const MAX_DEFERRED: usize = 1024;
 )]
 pub(crate) enum Action {
     Send {
-        to: Id,
+        to: NodeId,
         message: Message,
     },
     /// Count the candidate's own vote and request the others.

@@ -178,7 +178,7 @@ fn open_host(
     layout: Layout,
     surroundings: Surroundings,
 ) -> Result<HostParts, StartError> {
-    let certified = config.guard.check_for_node(config.id.0.into());
+    let certified = config.guard.check_for_node(config.id.to_u64());
     certified.map_err(|error| StartError::Config {
         option: "guard",
         problem: error.to_string(),
@@ -224,7 +224,7 @@ fn open_host(
 
 /// The limits and times of the connections to peers.
 pub(crate) fn net_settings(config: &HostConfig, cluster_id: u64, nonce: u64) -> net::Config {
-    let mut settings = net::Config::new(cluster_id, config.id.0.into(), nonce);
+    let mut settings = net::Config::new(cluster_id, config.id, nonce);
     settings.address = config.addr.clone();
     settings.guard = config.guard.clone();
     let longest_record = storage::record::encoded_len(LONGEST_ENTRY);

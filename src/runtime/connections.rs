@@ -22,6 +22,7 @@ use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::Seat;
 use crate::runtime::peer_addresses::PeerAddresses;
 use crate::runtime::scheduler::{Agent, Common, Groups};
+use crate::types::NodeId;
 use crate::wire::member_status;
 use crate::wire::presence::Announcement;
 
@@ -86,7 +87,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(node: u32, port: RaftPort, flushes: Option<Env>) -> Self {
+    pub(super) fn new(node: NodeId, port: RaftPort, flushes: Option<Env>) -> Self {
         let RaftPort {
             net,
             on_client,
@@ -222,11 +223,11 @@ impl Lanes for Net<Body> {
         }
     }
 
-    fn bulk_bytes(&self, to: u64) -> usize {
+    fn bulk_bytes(&self, to: NodeId) -> usize {
         Net::bulk_bytes(self, to)
     }
 
-    fn received(&self, from: u64) -> (u64, usize) {
+    fn received(&self, from: NodeId) -> (u64, usize) {
         Net::received(self, from)
     }
 }
@@ -270,7 +271,7 @@ impl Link for Connections {
 }
 
 impl StatusLink for Connections {
-    fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
+    fn send_member_status(&mut self, to: NodeId, group: u32, head: &[u8]) {
         self.claim_if_joined(group, member_status::history_in(head));
         self.multiplexer.queue_member_status(to, group, head);
         self.announce();
@@ -281,11 +282,11 @@ impl StatusLink for Connections {
         self.net.set_cluster(cluster);
     }
 
-    fn contest(&mut self, peer: u64) {
+    fn contest(&mut self, peer: NodeId) {
         self.net.contest(peer);
     }
 
-    fn protect(&mut self, peer: u64, is_protected: bool) {
+    fn protect(&mut self, peer: NodeId, is_protected: bool) {
         self.net.protect(peer, is_protected);
     }
 }

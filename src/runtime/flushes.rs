@@ -62,6 +62,7 @@ mod tests {
 
     use super::*;
     use crate::entry::KIND_COMMAND;
+    use crate::types::NodeId;
 
     const WAKE_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -72,7 +73,7 @@ mod tests {
         let (flushes, sleeper) = Flushes::new(env.clone());
         let (waker, mut options) = (sleeper.waker(), Options::default());
         options.on_complete = Some(Arc::new(move || waker.wake()));
-        let opened = Log::open(env.disk(dir.path().join("log")), options, 1, 1, 1);
+        let opened = Log::open(env.disk(dir.path().join("log")), options, 1, 1, NodeId(1));
         let (mut log, _) = opened.expect("a new log");
         // The flush of this entry takes milliseconds.
         let mut writer = storage::entries::EntryWriter::new(1, 1, 1, 1);

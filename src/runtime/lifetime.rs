@@ -81,7 +81,7 @@ impl Lifetime {
         if let Some((locked, env)) = self.directory.lock().take()
             && let Err(error) = env.close()
         {
-            let node = locked.identity().node_id;
+            let node = locked.identity().node_id.0;
             panic::log(|| {
                 tracing::warn!(node, %error, "the journal was not written back; the next start does that");
             });

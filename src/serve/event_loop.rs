@@ -106,7 +106,7 @@ impl EventLoop {
             terms: Terms {
                 guard: options.guard.clone(),
                 versions: wire::HELLO_VERSIONS,
-                node: node.0.into(),
+                node,
                 max_body_bytes: options.max_request_bytes + wire::REQUEST_OVERHEAD,
             },
             access,

@@ -127,7 +127,7 @@ impl Server {
         open_queue: impl FnOnce(net::Waker) -> Option<CompletionQueue>,
     ) -> io::Result<(Self, Entrance)> {
         options.check()?;
-        let checked = options.guard.check_for_node(host.node.0.into());
+        let checked = options.guard.check_for_node(host.node.to_u64());
         checked.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let access = Access::new(&options.guard, &host.allowlist, host.peers_have_secret)?;
         let addrs: Vec<_> = addr.to_socket_addrs()?.collect();

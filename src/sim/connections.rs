@@ -11,6 +11,7 @@ use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
 use crate::life_cycle::admission::interface::{StatusLink, StatusSender};
 use crate::raft::Message;
 use crate::sim::network::{Frame, Packet, Rejection, SentPromise, SimNetwork, State};
+use crate::types::NodeId;
 use crate::wire;
 use crate::wire::host_heartbeat::HOST_HEARTBEAT;
 use crate::wire::presence::{ANNOUNCE, Announcement};
@@ -41,11 +42,11 @@ impl Lanes for SimLanes<'_> {
         self.state.send(self.me, to, lane == Lane::Bulk, frame)
     }
 
-    fn bulk_bytes(&self, to: u64) -> usize {
+    fn bulk_bytes(&self, to: NodeId) -> usize {
         self.state.bulk_bytes(self.me, to)
     }
 
-    fn received(&self, from: u64) -> (u64, usize) {
+    fn received(&self, from: NodeId) -> (u64, usize) {
         self.state.received(self.me, from)
     }
 }
@@ -60,10 +61,9 @@ impl Link for SimConnections {
                 Message::Vote { .. }
                 | Message::VoteReply { .. }
                 | Message::AppendReply { .. }
-                | Message::HeartbeatReply { .. } => state.sent_promises.push(SentPromise {
-                    to: to as usize - 1,
-                    message,
-                }),
+                | Message::HeartbeatReply { .. } => {
+                    state.sent_promises.push(SentPromise { to, message })
+                }
                 Message::Removed { .. } => state.counts.add("path: removed node told by a peer"),
                 _ => {}
             }
@@ -88,7 +88,7 @@ impl Link for SimConnections {
 }
 
 impl StatusLink for SimConnections {
-    fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]) {
+    fn send_member_status(&mut self, to: NodeId, group: u32, head: &[u8]) {
         self.multiplexer.queue_member_status(to, group, head);
         self.announce();
     }
@@ -97,11 +97,11 @@ impl StatusLink for SimConnections {
         self.network.state().introduce(self.me, cluster, note);
     }
 
-    fn contest(&mut self, peer: u64) {
+    fn contest(&mut self, peer: NodeId) {
         self.network.state().contest(self.me, peer);
     }
 
-    fn protect(&mut self, peer: u64, is_protected: bool) {
+    fn protect(&mut self, peer: NodeId, is_protected: bool) {
         self.network.state().protect(self.me, peer, is_protected);
     }
 }
@@ -111,7 +111,7 @@ impl SimConnections {
         Self {
             me,
             network,
-            multiplexer: Multiplexer::new(me as u32 + 1, usize::MAX),
+            multiplexer: Multiplexer::new(NodeId(me as u32 + 1), usize::MAX),
         }
     }
 

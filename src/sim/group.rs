@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::Id;
 use crate::sim::clients::Clients;
 use crate::sim::invariants::raft::RaftChecks;
 use crate::sim::machine::reference::SharedReference;
@@ -11,6 +10,7 @@ use crate::sim::operator::Operator;
 use crate::sim::plan::{RunPlan, Workload};
 use crate::sim::rng::Rng;
 use crate::sim::subscriber::MovingSubscriber;
+use crate::types::NodeId;
 
 pub(crate) struct SimGroup {
     pub(crate) workload: Workload,
@@ -48,10 +48,14 @@ impl SimGroup {
 
     /// Whether every list of voters that may be in force now, or soon, has a majority for which
     /// `counts` holds. `with`: only the lists that contain this node.
-    pub(crate) fn all_quorums(&self, with: Option<u64>, counts: impl Fn(u64) -> bool) -> bool {
-        let has_majority = |voters: &[Id]| {
-            let is_concerned = with.is_none_or(|id| voters.contains(&Id(id)));
-            let count = voters.iter().filter(|id| counts(id.0)).count();
+    pub(crate) fn all_quorums(
+        &self,
+        with: Option<NodeId>,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let has_majority = |voters: &[NodeId]| {
+            let is_concerned = with.is_none_or(|id| voters.contains(&id));
+            let count = voters.iter().filter(|id| counts(**id)).count();
             !is_concerned || voters.is_empty() || 2 * count > voters.len()
         };
         let members = &self.raft.members;
@@ -62,7 +66,7 @@ impl SimGroup {
     }
 
     /// The voters in lists that the operator has sent, and that may still come into force.
-    fn sent_voters(&self) -> impl Iterator<Item = &[Id]> {
+    fn sent_voters(&self) -> impl Iterator<Item = &[NodeId]> {
         let (index, _) = self.raft.members.committed(&self.raft.leadership);
         let sent = self.operator.iter().flat_map(|operator| &operator.sent);
         let current = sent.filter(move |(expected, _)| *expected >= index);
@@ -70,9 +74,8 @@ impl SimGroup {
     }
 
     /// Whether a node is a member now, or may be soon.
-    pub(crate) fn may_be_member(&self, id: u64) -> bool {
+    pub(crate) fn may_be_member(&self, id: NodeId) -> bool {
         let mut known = self.raft.members.possible(&self.raft.leadership);
-        known.any(|one| one.has(Id(id)))
-            || self.sent_voters().any(|voters| voters.contains(&Id(id)))
+        known.any(|one| one.has(id)) || self.sent_voters().any(|voters| voters.contains(&id))
     }
 }

@@ -6,6 +6,7 @@ use std::ops::{Index, IndexMut};
 use crate::flow::network::Network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::sim::node::SimNode;
+use crate::types::NodeId;
 
 /// A node: the member of a group on a host. Groups and hosts count from 0; ids count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,14 +17,14 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// The node with this id.
-    pub(crate) fn of(group: usize, id: u64) -> Self {
-        let host = id as usize - 1;
+    pub(crate) fn of(group: usize, id: NodeId) -> Self {
+        let host = id.0 as usize - 1;
         Self { group, host }
     }
 
     /// The id of its host, which all nodes on it have.
-    pub(crate) fn id(self) -> u64 {
-        self.host as u64 + 1
+    pub(crate) fn id(self) -> NodeId {
+        NodeId(self.host as u32 + 1)
     }
 
     /// The number of its group on the threads of its host.

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use storage::lock::Mutex;
 
 use crate::error::{ChangeError, ResetError, TransferError};
-use crate::raft::Id;
 use crate::request::pending::Pending;
 use crate::request::token::Reply;
 use crate::sim::plan::OperatorPlan;
@@ -186,7 +185,7 @@ pub(crate) struct Operator {
     /// Voters of lists that were sent, each with the index of the members that it was to replace.
     /// The list may come into force as long as these are the members, also if the operator has no
     /// answer any more.
-    pub(crate) sent: Vec<(Index, Vec<Id>)>,
+    pub(crate) sent: Vec<(Index, Vec<NodeId>)>,
     /// While a majority is lost.
     pub(crate) survivor: Option<Survivor>,
     /// A survivor has lacked the seats, and so all data of its group.

@@ -141,11 +141,11 @@ impl SessionWorkload {
     pub(crate) const OWN_KEPT_BYTES: u64 = 777;
 
     /// The limits with which a node begins after so many earlier starts.
-    pub(crate) fn limits_of(&self, node: u64, starts: u64) -> SessionLimits {
+    pub(crate) fn limits_of(&self, node: NodeId, starts: u64) -> SessionLimits {
         if !self.are_unequal {
             return self.limits;
         }
-        let mut rng = Rng::new(node << 32 | (starts / 3));
+        let mut rng = Rng::new(node.to_u64() << 32 | (starts / 3));
         self.limits
             .with_sessions(rng.pick(&[2, 4, 64]))
             .with_window(rng.pick(&[self.limits.window, 2, 8]))

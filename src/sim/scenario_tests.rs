@@ -68,7 +68,7 @@ fn write(cluster: &mut TestCluster, leader: NodeId) -> Index {
 }
 
 fn replica(id: NodeId) -> Replica {
-    Replica::of(0, id.0.into())
+    Replica::of(0, id)
 }
 
 pub(super) fn host(id: NodeId) -> usize {
@@ -303,7 +303,7 @@ fn a_message_is_checked_although_its_stage_fails_in_the_same_poll() {
     let (mut cluster, leader, follower) = cluster(|it| it);
     let world = &mut cluster.world;
     world.network.state().sent_promises.push(SentPromise {
-        to: host(leader),
+        to: leader,
         message: Message::HeartbeatReply { term: 99, round: 0 },
     });
     let fault = panic::fault("network", &"after it has sent");

@@ -141,7 +141,7 @@ impl SimServer {
         } = setup;
         let mut options = disk::options(config, setup.created_us);
         options.on_complete = setup.on_complete;
-        let (id, node) = (config.group.id, config.host.id.0.into());
+        let (id, node) = (config.group.id, config.host.id);
         let open = |cluster| Log::open(setup.dir.clone(), options.clone(), cluster, id, node);
         let (log, recovered) = origin::open_log(config, cluster, open)?;
         let housekeeping = machine.housekeeping();

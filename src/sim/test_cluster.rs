@@ -14,7 +14,6 @@ use storage::simulated::memory::Loss;
 use crate::builder::{Builder, Group};
 use crate::error::ChangeError;
 use crate::node::Node;
-use crate::raft::Id;
 use crate::request::own_thread::{Current, Entered};
 use crate::sim::MAX_GROUPS;
 use crate::sim::event_loop::EventLoop;
@@ -92,7 +91,7 @@ pub struct TestCluster {
     /// By node: whether it is cut off from the others.
     is_cut: Vec<bool>,
     /// The ids of sender and receiver.
-    cut_links: BTreeSet<(u64, u64)>,
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     _own_thread: Entered,
     /// Keeps the cluster on the thread that it has marked.
     _not_send: PhantomData<*const ()>,
@@ -281,30 +280,28 @@ impl TestCluster {
         self.check_group(group);
         let (is_cut, cut_links) = (self.is_cut.clone(), self.cut_links.clone());
         self.until("a majority follows a leader", |world| {
-            let connected = |id: u64| {
+            let connected = |id: NodeId| {
                 let at = Replica::of(group, id);
                 world.nodes[at]
                     .process
                     .as_ref()
                     .filter(|_| !is_cut[at.host])
             };
-            let leads = |id: &u64| {
+            let leads = |id: &NodeId| {
                 let role = world.nodes[Replica::of(group, *id)].seen.role.0;
                 let Some(process) = connected(*id).filter(|_| role == Role::Leader) else {
                     return false;
                 };
-                let follows = |&&Id(voter): &&Id| {
+                let follows = |&&voter: &&NodeId| {
                     let is_linked =
                         !cut_links.contains(&(*id, voter)) && !cut_links.contains(&(voter, *id));
-                    is_linked
-                        && connected(voter).and_then(|it| it.shared.leader())
-                            == Some(NodeId::from_wide(*id))
+                    is_linked && connected(voter).and_then(|it| it.shared.leader()) == Some(*id)
                 };
                 let voters = &process.core().membership().1.voters;
                 let has_seats = !process.shared.life_cycle.flags().is_tentative;
                 has_seats && 2 * voters.iter().filter(follows).count() > voters.len()
             };
-            (1..=is_cut.len() as u64).find(leads).map(NodeId::from_wide)
+            (1..=is_cut.len() as u32).map(NodeId).find(leads)
         })
     }
 
@@ -535,7 +532,9 @@ impl TestCluster {
         let mut network = self.world.network.state();
         for (from, from_is_cut) in self.is_cut.iter().enumerate() {
             for (to, to_is_cut) in self.is_cut.iter().enumerate().filter(|(to, _)| *to != from) {
-                let is_cut = self.cut_links.contains(&(from as u64 + 1, to as u64 + 1));
+                let is_cut = self
+                    .cut_links
+                    .contains(&(NodeId(from as u32 + 1), NodeId(to as u32 + 1)));
                 network.cut(to, from, is_cut || *from_is_cut || *to_is_cut);
             }
         }

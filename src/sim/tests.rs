@@ -14,7 +14,7 @@ use crate::flow::network::link::{Link, LinkEvent, Outgoing};
 use crate::life_cycle::admission::interface::{GroupEvent, StatusLink};
 use crate::life_cycle::dialed::Dialed;
 use crate::life_cycle::rules::Directory;
-use crate::raft::{Id, Membership, Message};
+use crate::raft::{Membership, Message};
 use crate::sim::driver::Embedder;
 use crate::sim::invariants::bounds;
 use crate::sim::invariants::leadership::{Leadership, LogCopy};
@@ -25,6 +25,7 @@ use crate::sim::nodes::Replica;
 use crate::sim::world::liveness::RECOVERS_ALONE;
 use crate::sim::world::restart::ProcessEnd;
 use crate::status::Role;
+use crate::types::NodeId;
 use crate::wire;
 use crate::wire::member_status::{MEMBER_STATUS, MemberStatus, address_number};
 use crate::wire::presence::{Announcement, GroupRefusal};
@@ -273,11 +274,11 @@ fn a_commit_needs_a_quorum_of_durable_logs_and_the_leaders_own_term() {
     let commit = |leader_durable, follower_durable, term| {
         let log = |id, model, durable| LogCopy { id, model, durable };
         let logs = [
-            log(1, model, leader_durable),
-            log(2, model, follower_durable),
-            log(3, &empty, 0),
+            log(NodeId(1), model, leader_durable),
+            log(NodeId(2), model, follower_durable),
+            log(NodeId(3), &empty, 0),
         ];
-        let members = Membership::of_voters([1, 2, 3].map(Id).into());
+        let members = Membership::of_voters([1, 2, 3].map(NodeId).into());
         check_of(Leadership::default().on_commit((0, term), last, &logs, &[&members]))
     };
     assert_eq!(commit(last, last, term), "nothing");
@@ -339,18 +340,21 @@ fn watermarks_that_go_back_and_full_tables_are_found() {
     let mut world = running_cluster();
     let config = world.nodes[on(0)].config.clone();
     let process = world.nodes[on(0)].running_mut();
-    assert_eq!(check_of(bounds::memory(1, process, &config)), "nothing");
+    assert_eq!(
+        check_of(bounds::memory(NodeId(1), process, &config)),
+        "nothing"
+    );
     let pending = process.node.propose(b"one more").expect("there is room");
     let mut small = config;
     small.group.max_pending = 0;
     assert_eq!(
-        check_of(bounds::memory(1, process, &small)),
+        check_of(bounds::memory(NodeId(1), process, &small)),
         "bounded memory"
     );
     drop(pending);
     process.committed = u64::MAX;
     assert_eq!(
-        check_of(bounds::positions(1, process, Task::Apply, false)),
+        check_of(bounds::positions(NodeId(1), process, Task::Apply, false)),
         "watermarks in order"
     );
 }
@@ -445,7 +449,7 @@ fn no_refusal_excludes_a_node_with_a_seat() {
         let theirs = if is_own { own } else { own + 1 };
         let refusal = GroupRefusal::Incarnation { ours: 5, theirs };
         network.on(LinkEvent::Group(GroupEvent::Refused {
-            peer: by,
+            peer: NodeId(by),
             by_peer: true,
             refusal,
             is_routine: false,
@@ -469,7 +473,7 @@ fn no_refusal_excludes_a_node_with_a_seat() {
             ..MemberStatus::default()
         };
         network.on(LinkEvent::Frame {
-            peer: by,
+            peer: NodeId(by),
             kind: MEMBER_STATUS,
             head: &member_status.encode(),
             body: &[],
@@ -550,7 +554,7 @@ fn a_leader_shows_new_metadata_although_its_status_was_being_read() {
 struct Nowhere;
 
 impl StatusLink for Nowhere {
-    fn send_member_status(&mut self, _to: u64, _group: u32, _head: &[u8]) {}
+    fn send_member_status(&mut self, _to: NodeId, _group: u32, _head: &[u8]) {}
 }
 
 impl Link for Nowhere {

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 struct Script {
     cluster: TestCluster,
     leader: NodeId,
-    follower: u64,
+    follower: NodeId,
     now_us: u64,
     requests: Sender<SnapshotRequest>,
     answers: Sender<InTransfer>,
@@ -38,10 +38,13 @@ impl Script {
         let pending = cluster.node(leader).snapshot().unwrap();
         cluster.block_on(pending).unwrap();
 
-        let (requests, requested) = ring(|| SnapshotRequest::Send { to: 0, term: 0 });
+        let (requests, requested) = ring(|| SnapshotRequest::Send {
+            to: NodeId::NONE,
+            term: 0,
+        });
         let (answers, messages) = ring(InTransfer::slot);
         let (send, sent) = ring(SendTransfer::slot);
-        let (event, events) = ring(|| TransferEvent::Failed { to: 0 });
+        let (event, events) = ring(|| TransferEvent::Failed { to: NodeId::NONE });
         let inputs = Inputs {
             requests: requested,
             messages,
@@ -53,7 +56,7 @@ impl Script {
             now_us: process.clock.now_us(),
             cluster,
             leader,
-            follower: follower.0.into(),
+            follower,
             requests,
             answers,
             sent,

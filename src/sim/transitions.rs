@@ -25,7 +25,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::raft::{Append, Id, Membership, Message, Outcome, Role, Step, Transition};
+use crate::raft::{Append, Membership, Message, Outcome, Role, Step, Transition};
+use crate::types::NodeId;
 
 /// Simulated time begins at this second. All time stamps are equally long, so lines can be sorted
 /// as text.
@@ -65,7 +66,7 @@ pub(super) fn line(stamp: Stamp, group: usize, transition: &Transition) -> Optio
         Role::Candidate => "StateCandidate",
         Role::Follower | Role::PreCandidate | Role::Learner => "StateFollower",
     };
-    let (vote, conf) = (vote.unwrap_or(Id(0)), Ids(&members.voters));
+    let (vote, conf) = (vote.unwrap_or(NodeId::NONE), Ids(&members.voters));
     let outgoing = Ids(&members.outgoing);
     let Event { name, details } = event;
     Some(format!(
@@ -105,7 +106,7 @@ impl Event {
             let votes = members.voters.contains(&id);
             (votes, members.learners.contains(&id))
         };
-        let all: BTreeSet<Id> = now.members().chain(next.members()).collect();
+        let all: BTreeSet<NodeId> = now.members().chain(next.members()).collect();
         let changes = all.into_iter().filter_map(|id| {
             let next = kind(next, id);
             let action = match next {
@@ -141,8 +142,8 @@ struct TracedMessage {
     is_sent: bool,
     kind: &'static str,
     term: u64,
-    from: u64,
-    to: u64,
+    from: u32,
+    to: u32,
     entries: u64,
     log_term: u64,
     index: u64,
@@ -301,7 +302,7 @@ impl TracedMessage {
 }
 
 /// Ids as a list of strings.
-struct Ids<'a>(&'a [Id]);
+struct Ids<'a>(&'a [NodeId]);
 
 impl fmt::Display for Ids<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

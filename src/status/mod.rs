@@ -474,7 +474,7 @@ impl Exclusion {
             _ => (ExclusionCause::FoundedOver, 0),
         };
         Self {
-            by: (exclusion.by != 0).then_some(NodeId::from_wide(exclusion.by)),
+            by: Some(exclusion.by).filter(|by| *by != NodeId::NONE),
             known_incarnation,
             incarnation: exclusion.incarnation,
             cause,

@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use storage::lock::Mutex;
 
+use crate::types::NodeId;
+
 /// The bytes in flight, by peer.
 #[derive(Debug, Default)]
-pub(crate) struct SharedWindows(Mutex<BTreeMap<u64, Arc<AtomicU64>>>);
+pub(crate) struct SharedWindows(Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>);
 
 impl SharedWindows {
     /// Adds a transfer to the window of a peer.
-    pub(crate) fn join(&self, peer: u64) -> Share {
+    pub(crate) fn join(&self, peer: NodeId) -> Share {
         let mut windows = self.0.lock();
         windows.retain(|_, total| Arc::strong_count(total) > 1);
         let total = windows.entry(peer).or_default().clone();
@@ -55,7 +57,11 @@ mod tests {
     #[test]
     fn a_transfer_counts_for_its_peer_until_it_ends() {
         let windows = SharedWindows::default();
-        let (mut first, second, elsewhere) = (windows.join(2), windows.join(2), windows.join(3));
+        let (mut first, second, elsewhere) = (
+            windows.join(NodeId(2)),
+            windows.join(NodeId(2)),
+            windows.join(NodeId(3)),
+        );
         first.set(9);
         first.set(5);
         assert_eq!(

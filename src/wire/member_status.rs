@@ -9,6 +9,7 @@ use std::sync::Arc;
 use storage::{MAX_ANCESTORS, Membership};
 
 use crate::life_cycle::rules::{History, Relation};
+use crate::types::NodeId;
 use crate::wire::HeadError;
 
 /// A head without a body, on the small lane.
@@ -29,7 +30,7 @@ const RELATIONS: [Relation; 4] = [
 /// A node that the sender dials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DialedNode {
-    pub(crate) id: u32,
+    pub(crate) id: NodeId,
     /// The node's [`address_number`].
     pub(crate) address: u32,
     /// At least [`Relation::Listed`].
@@ -91,13 +92,13 @@ pub(crate) fn history_in(head: &[u8]) -> u64 {
 
 impl MemberStatus {
     /// The nodes with this id that the sender dials: a member, and a listed one at another address.
-    pub(crate) fn dialed_with_id(&self, id: u64) -> impl Iterator<Item = &DialedNode> {
+    pub(crate) fn dialed_with_id(&self, id: NodeId) -> impl Iterator<Item = &DialedNode> {
         let dialed_nodes = self.dialed_nodes.iter();
-        dialed_nodes.filter(move |node| u64::from(node.id) == id)
+        dialed_nodes.filter(move |node| node.id == id)
     }
 
     /// The sender's relation to the node with this id and member status.
-    pub(crate) fn relation(&self, id: u64, other: &Self) -> Relation {
+    pub(crate) fn relation(&self, id: NodeId, other: &Self) -> Relation {
         let relation = |node: &DialedNode| {
             if node.address == other.own_address {
                 node.relation
@@ -161,7 +162,7 @@ impl MemberStatus {
         out.extend_from_slice(&flags.to_le_bytes());
         out.extend_from_slice(&(dialed_nodes.len() as u16).to_le_bytes());
         for node in dialed_nodes {
-            out.extend_from_slice(&node.id.to_le_bytes());
+            out.extend_from_slice(&node.id.0.to_le_bytes());
             out.extend_from_slice(&node.address.to_le_bytes());
             out.push(
                 RELATIONS
@@ -206,7 +207,7 @@ impl MemberStatus {
         let count = usize::from(u16::from_le_bytes(bytes.take()?));
         let node = |_| {
             Some(DialedNode {
-                id: u32::from_le_bytes(bytes.take()?),
+                id: NodeId(u32::from_le_bytes(bytes.take()?)),
                 address: u32::from_le_bytes(bytes.take()?),
                 relation: *RELATIONS
                     .get(usize::from(bytes.take::<1>()?[0]))
@@ -256,7 +257,7 @@ impl MemberStatus {
 
 /// Whether an operator can have written these members: each is a node, and votes or learns.
 fn is_list(list: &Membership) -> bool {
-    let is_node = |id| u32::try_from(id).is_ok_and(|id| id > 0);
+    let is_node = |id| id != NodeId::NONE;
     let mut members = list.members().iter();
     !list.joint && members.all(|one| is_node(one.id) && !one.outgoing && one.voter != one.learner)
 }
@@ -287,9 +288,9 @@ mod tests {
     use super::*;
 
     fn member_status(dialed_nodes: u32) -> MemberStatus {
-        let list = Membership::new(0, 0, vec![Member::voter(1, "n1:1")]);
+        let list = Membership::new(0, 0, vec![Member::voter(NodeId(1), "n1:1")]);
         let node = |id| DialedNode {
-            id,
+            id: NodeId(id),
             address: !id,
             relation: RELATIONS[(id as usize + 1) % 4],
         };

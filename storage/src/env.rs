@@ -24,7 +24,7 @@ pub type SharedDisk = Journaled<Disk>;
 ///
 /// ```
 /// use std::sync::Arc;
-/// use storage::{Env, FlushBackend, Log, Options};
+/// use storage::{Env, FlushBackend, Log, NodeId, Options};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let tmp = tempfile::tempdir()?;
@@ -32,7 +32,7 @@ pub type SharedDisk = Journaled<Disk>;
 /// let env = Env::start(path, FlushBackend::Auto)?;
 /// let mut options = Options::default();
 /// options.on_complete = Some(Arc::new(|| { /* Wake the thread that polls this log. */ }));
-/// let (mut log, _) = Log::open(env.disk(path.join("group-1")), options, 0xC1, 1, 1)?;
+/// let (mut log, _) = Log::open(env.disk(path.join("group-1")), options, 0xC1, 1, NodeId(1))?;
 /// log.start_flush()?;
 /// env.submit();
 /// // When `env.completion_fd()` becomes readable, or in each turn of the event loop:

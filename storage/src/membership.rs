@@ -19,6 +19,8 @@
 
 use std::fmt;
 
+use ringraft_session::NodeId;
+
 use crate::record::{Record, u16_at, u64_at};
 
 const VERSION: u16 = 1;
@@ -58,10 +60,10 @@ pub enum Author {
 }
 
 /// A member of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The node.
-    pub id: u64,
+    pub id: NodeId,
     /// The incarnation of its directory; 0: not known yet.
     pub incarnation: u64,
     /// Whether the member votes.
@@ -106,7 +108,7 @@ pub enum MembershipError {
     /// A member has these unknown roles: a later version of the software wrote it.
     Roles {
         /// The member.
-        id: u64,
+        id: NodeId,
         /// The unknown bits.
         roles: u8,
     },
@@ -139,9 +141,30 @@ impl fmt::Display for MembershipError {
 
 impl std::error::Error for MembershipError {}
 
+/// Reads the 64-bit field of a node id at offset `at`.
+pub(crate) fn node_id_at(bytes: &[u8], at: usize) -> Result<NodeId, MembershipError> {
+    let too_large = MembershipError::Malformed("a node id has more than 32 bits");
+    NodeId::from_u64(u64_at(bytes, at)).ok_or(too_large)
+}
+
+impl Default for Member {
+    fn default() -> Self {
+        Self {
+            id: NodeId::NONE,
+            incarnation: 0,
+            voter: false,
+            outgoing: false,
+            learner: false,
+            priority: None,
+            address: String::new(),
+            later: Vec::new(),
+        }
+    }
+}
+
 impl Member {
     /// A voter whose incarnation is not known yet.
-    pub fn voter(id: u64, address: impl Into<String>) -> Self {
+    pub fn voter(id: NodeId, address: impl Into<String>) -> Self {
         Self {
             id,
             voter: true,
@@ -221,7 +244,7 @@ impl Member {
     }
 
     fn decode(fixed: &[u8], address: &[u8]) -> Result<Self, MembershipError> {
-        let (id, roles) = (u64_at(fixed, 0), fixed[16]);
+        let (id, roles) = (node_id_at(fixed, 0)?, fixed[16]);
         let unknown = roles & !(VOTER | OUTGOING | LEARNER | HAS_PRIORITY);
         if unknown != 0 {
             return Err(MembershipError::Roles { id, roles: unknown });
@@ -285,7 +308,7 @@ impl Membership {
     /// `founding` keeps the other members out, should they return. `None`: the node is no member.
     pub fn reduced_to(
         &self,
-        node: u64,
+        node: NodeId,
         incarnation: u64,
         founding: u64,
         index: u64,
@@ -328,7 +351,7 @@ impl Membership {
     }
 
     /// The member with this id.
-    pub fn member(&self, id: u64) -> Option<&Member> {
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
@@ -340,14 +363,14 @@ impl Membership {
     }
 
     /// Whether `node` is the only one that votes, so that no peer has what it has acknowledged.
-    pub fn is_only_voter(&self, node: u64) -> bool {
+    pub fn is_only_voter(&self, node: NodeId) -> bool {
         let mut voters = self.members.iter().filter(|m| m.voter || m.outgoing);
         voters.next().is_some_and(|voter| voter.id == node) && voters.next().is_none()
     }
 
     /// Whether the only voter is this very directory. A node that fetches the log anew may stand at
     /// members whose only voter was its lost directory.
-    pub fn votes_alone(&self, node: u64, incarnation: u64) -> bool {
+    pub fn votes_alone(&self, node: NodeId, incarnation: u64) -> bool {
         let is_own = |member: &Member| [0, incarnation].contains(&member.incarnation);
         self.is_only_voter(node) && self.member(node).is_some_and(is_own)
     }
@@ -375,7 +398,7 @@ impl Membership {
         out.extend_from_slice(&self.index.to_le_bytes());
         for member in &self.members {
             let end = out.len() + fixed_len;
-            out.extend_from_slice(&member.id.to_le_bytes());
+            out.extend_from_slice(&member.id.to_u64().to_le_bytes());
             out.extend_from_slice(&member.incarnation.to_le_bytes());
             out.extend_from_slice(&[member.roles(), member.address.len() as u8]);
             out.extend_from_slice(&member.priority.unwrap_or(0).to_le_bytes());
@@ -492,14 +515,14 @@ mod tests {
             Member {
                 outgoing: true,
                 learner: true,
-                ..Member::voter(9, "n9:7100")
+                ..Member::voter(NodeId(9), "n9:7100")
             },
             Member {
                 incarnation: 0xA1,
                 priority: Some(0),
-                ..Member::voter(1, "n1:7100")
+                ..Member::voter(NodeId(1), "n1:7100")
             },
-            Member::voter(300, ""),
+            Member::voter(NodeId(300), ""),
         ];
         let mut joint = Membership::new(0xF0, 17, members).expect("valid");
         joint.joint = true;
@@ -524,14 +547,26 @@ mod tests {
         assert_eq!(again.encode(), joint().encode());
     }
 
+    /// The encoding has 64 bits for an id, and a node's id only 32.
+    #[test]
+    fn a_wide_id_does_not_pass_for_a_member() {
+        let mut bytes = joint().encode();
+        let last_member = bytes.len() - FIXED;
+        bytes[last_member + 4] = 1;
+        let too_large = MembershipError::Malformed("a node id has more than 32 bits");
+        assert_eq!(Membership::decode(&bytes), Err(too_large));
+    }
+
     #[test]
     fn a_reset_leaves_one_voter_with_its_address() {
-        let reset = joint().reduced_to(9, 0xA9, 0xF1, 20).expect("a member");
+        let reset = joint()
+            .reduced_to(NodeId(9), 0xA9, 0xF1, 20)
+            .expect("a member");
         assert_eq!(reset.to_string(), "9 (n9:7100, 0xa9)");
-        assert!(reset.is_only_voter(9) && reset.forced && !reset.joint);
+        assert!(reset.is_only_voter(NodeId(9)) && reset.forced && !reset.joint);
         assert_eq!((reset.founding, reset.index), (0xF1, 20));
         assert_eq!(Membership::decode(&reset.encode()), Ok(reset));
-        assert_eq!(joint().reduced_to(2, 0xA2, 0xF1, 20), None);
+        assert_eq!(joint().reduced_to(NodeId(2), 0xA2, 0xF1, 20), None);
     }
 
     #[test]
@@ -554,7 +589,10 @@ mod tests {
         };
         assert_eq!(refused(0, 3), MembershipError::Version(2));
         assert_eq!(refused(2, 4), MembershipError::Flags(4));
-        let roles = MembershipError::Roles { id: 1, roles: 16 };
+        let roles = MembershipError::Roles {
+            id: NodeId(1),
+            roles: 16,
+        };
         assert_eq!(refused(HEAD + 16, 16), roles);
         assert!(roles.to_string().contains("member 1 has roles"), "{roles}");
     }
@@ -582,13 +620,21 @@ mod tests {
             let error = Membership::new(0, 0, members).expect_err("refused");
             error.to_string()
         };
-        let twice = refused(vec![Member::voter(1, "a"), Member::voter(1, "b")]);
+        let twice = refused(vec![
+            Member::voter(NodeId(1), "a"),
+            Member::voter(NodeId(1), "b"),
+        ]);
         assert!(twice.contains("node 1 is listed twice"), "{twice}");
-        let long = refused(vec![Member::voter(1, "a".repeat(256))]);
+        let long = refused(vec![Member::voter(NodeId(1), "a".repeat(256))]);
         assert!(long.contains("has 256 bytes"), "{long}");
-        let many = refused((1..=200).map(|id| Member::voter(id, "")).collect());
+        let many = refused((1..=200).map(|id| Member::voter(NodeId(id), "")).collect());
         assert!(many.contains("200 members take 4024 bytes"), "{many}");
-        Membership::new(0, 0, (1..=198).map(|id| Member::voter(id, "")).collect()).expect("fits");
+        Membership::new(
+            0,
+            0,
+            (1..=198).map(|id| Member::voter(NodeId(id), "")).collect(),
+        )
+        .expect("fits");
     }
 
     #[test]
@@ -598,15 +644,21 @@ mod tests {
             learner: true,
             ..Member::default()
         };
-        assert!(of(vec![Member::voter(1, ""), learner.clone()]).is_only_voter(1));
-        assert!(!of(vec![Member::voter(1, ""), Member::voter(2, "")]).is_only_voter(1));
-        assert!(!of(vec![Member::voter(2, ""), learner]).is_only_voter(1));
-        assert!(!of(Vec::new()).is_only_voter(1));
+        assert!(of(vec![Member::voter(NodeId(1), ""), learner.clone()]).is_only_voter(NodeId(1)));
+        assert!(
+            !of(vec![
+                Member::voter(NodeId(1), ""),
+                Member::voter(NodeId(2), "")
+            ])
+            .is_only_voter(NodeId(1))
+        );
+        assert!(!of(vec![Member::voter(NodeId(2), ""), learner]).is_only_voter(NodeId(1)));
+        assert!(!of(Vec::new()).is_only_voter(NodeId(1)));
         let seated = of(vec![Member {
             incarnation: 7,
-            ..Member::voter(1, "")
+            ..Member::voter(NodeId(1), "")
         }]);
-        assert!(seated.votes_alone(1, 7) && !seated.votes_alone(1, 8));
-        assert!(of(vec![Member::voter(1, "")]).votes_alone(1, 8));
+        assert!(seated.votes_alone(NodeId(1), 7) && !seated.votes_alone(NodeId(1), 8));
+        assert!(of(vec![Member::voter(NodeId(1), "")]).votes_alone(NodeId(1), 8));
     }
 }

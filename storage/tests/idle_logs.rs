@@ -6,6 +6,7 @@
 use std::fs;
 use std::time::Instant;
 
+use ringraft_session::NodeId;
 use storage::{Env, FlushBackend, Log, Options};
 use test_support::allocator::{Counting, live_bytes};
 
@@ -31,7 +32,7 @@ fn an_idle_log_costs_little() {
     let env = Env::start(dir.path(), FlushBackend::Auto).expect("a flusher");
     let open = |group: usize| {
         let disk = env.disk(dir.path().join(format!("group-{group}")));
-        Log::open(disk, Options::default(), 0xC1, group as u32, 1).expect("it opens")
+        Log::open(disk, Options::default(), 0xC1, group as u32, NodeId(1)).expect("it opens")
     };
     let first = open(0);
     for what in ["created", "opened"] {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ringraft::NodeId;
 use storage::journal::{JournalOptions, replay};
 use storage::record::{Header, encode_into};
 use storage::{Disk, Env, FlushBackend, Log, Options, SharedDisk};
@@ -24,7 +25,7 @@ impl Logs {
         let env = Env::start_with(dir, FlushBackend::Thread, journal).expect("it starts");
         let open = |id| {
             let disk = env.disk(dir.join(format!("group-{id}")));
-            Log::open(disk, Options::default(), 1, id, 1)
+            Log::open(disk, Options::default(), 1, id, NodeId(1))
                 .expect("it opens")
                 .0
         };
@@ -107,7 +108,7 @@ fn a_replay_does_not_lock_itself_out_of_a_linked_log() {
             Options::default(),
             1,
             GROUPS,
-            1,
+            NodeId(1),
         )
         .expect("it opens"),
     );

@@ -183,7 +183,7 @@ fn the_data_directory_of_a_zookeeper_server_is_named_as_in_its_configuration() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     let mut options = options();
     options.machine.service = storage::ServiceName::new("zookeeper").expect("short");
-    let opened = Log::open(Disk::new(path("old")), options, 0xC1, 0, 2);
+    let opened = Log::open(Disk::new(path("old")), options, 0xC1, 0, NodeId(2));
     let (mut log, _) = opened.expect("a new log");
     let header = Header {
         index: 1,

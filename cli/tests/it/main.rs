@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::SystemTime;
 
+use ringraft::NodeId;
 use serde_json::Value;
 use storage::record::{self, Header};
 use storage::{
@@ -52,11 +53,11 @@ fn options() -> Options {
 }
 
 fn alone() -> Membership {
-    Membership::new(0xF0, 0, vec![Member::voter(2, "n2:7100")]).expect("valid")
+    Membership::new(0xF0, 0, vec![Member::voter(NodeId(2), "n2:7100")]).expect("valid")
 }
 
 fn three() -> Membership {
-    let members = (1..=3).map(|id| Member::voter(id, format!("n{id}:7100")));
+    let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     Membership::new(0xF3, 0, members.collect()).expect("valid")
 }
 
@@ -72,14 +73,16 @@ impl Node {
         let host = HostIdentity {
             cluster_id: 0xC1,
             cluster_name: "counters".into(),
-            node_id: 2,
+            node_id: NodeId(2),
         };
         HostDirectory::open(Disk::new(node.data.path()), &host, true).expect("a new directory");
         let mut options = options();
         options.founding = founding;
         let (mut log, _) = node.open(options).expect("a new log");
         let mut peers = log.known_peers();
-        peers.record(&[(1, 0x11), (3, 0x33)]).expect("written");
+        peers
+            .record(&[(NodeId(1), 0x11), (NodeId(3), 0x33)])
+            .expect("written");
         for index in 1..=RECORDS {
             let term = if index <= 10 { 1 } else { 2 };
             let header = Header {
@@ -102,7 +105,7 @@ impl Node {
         }
         log.save_vote(Vote {
             term: 2,
-            voted_for: Some(3),
+            voted_for: Some(NodeId(3)),
         })
         .expect("saved");
         log.close().expect("closed");
@@ -114,7 +117,7 @@ impl Node {
     }
 
     fn open(&self, options: Options) -> Result<(Log<Disk>, Recovered), StorageError> {
-        Log::open(Disk::new(self.group()), options, 0xC1, 0, 2)
+        Log::open(Disk::new(self.group()), options, 0xC1, 0, NodeId(2))
     }
 
     fn flip(&self, file: &str, at: usize) {
@@ -389,7 +392,7 @@ fn damage_outside_of_the_groups_is_reported() {
     let other = HostIdentity {
         cluster_id: 0xC1,
         cluster_name: String::new(),
-        node_id: 3,
+        node_id: NodeId(3),
     };
     let elsewhere = tempfile::tempdir().expect("a temporary directory");
     HostDirectory::open(Disk::new(elsewhere.path()), &other, true).expect("a new directory");
@@ -518,7 +521,7 @@ fn repair_ends_an_exclusion_unless_the_node_has_diverged() {
         let node = Node::new();
         let (log, recovered) = node.open(options()).expect("it opens");
         let exclusion = storage::Exclusion {
-            by: 2,
+            by: NodeId(2),
             known: 5,
             incarnation: recovered.identity.incarnation,
         };
@@ -586,7 +589,7 @@ fn repair_can_make_a_node_the_only_member() {
     assert_eq!(node.json(confirmed, 0)["done"], true);
     let (log, found) = node.open(options()).expect("it opens");
     let in_force = found.memberships().last().expect("it has members");
-    assert!(in_force.forced && in_force.is_only_voter(2));
+    assert!(in_force.forced && in_force.is_only_voter(NodeId(2)));
     let info = node.text(&["log", "info"], 0);
     let says = "members since index 61, by a reset: 2 (n2:7100";
     assert!(info.contains(says), "{info}");
@@ -622,7 +625,10 @@ fn a_node_that_is_no_measure_for_its_group_is_not_made_the_only_member() {
         token: 0,
         kind: record::KIND_MEMBERSHIP,
     };
-    let others = vec![Member::voter(1, "n1:7100"), Member::voter(3, "n3:7100")];
+    let others = vec![
+        Member::voter(NodeId(1), "n1:7100"),
+        Member::voter(NodeId(3), "n3:7100"),
+    ];
     let others = Membership::new(0xF3, header.index, others).expect("valid");
     let mut batch = Vec::new();
     record::encode_into(&mut batch, &header, &others.encode());
@@ -692,7 +698,7 @@ fn the_command_line_is_checked() {
         Some(0)
     );
     let second = node.data.path().join("group-1");
-    Log::open(Disk::new(&second), options(), 0xC1, 1, 2)
+    Log::open(Disk::new(&second), options(), 0xC1, 1, NodeId(2))
         .expect("a new log")
         .0
         .close()

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use ringraft_session::NodeId;
+
 use super::outbox::Outbox;
 use crate::event::{Reason, TlsProblem};
 use crate::frame::Frame;
@@ -23,8 +25,8 @@ pub struct Terms {
     pub guard: Guard,
     /// The versions of the messages that this side speaks.
     pub versions: RangeInclusive<u16>,
-    /// This side's node id; 0 for a client.
-    pub node: u64,
+    /// This side's node id; `NodeId::NONE` for a client.
+    pub node: NodeId,
     /// The longest body that it receives.
     pub max_body_bytes: usize,
 }
@@ -200,9 +202,9 @@ impl Handshake {
             });
         }
         // A client's certificate needs no name, and so gives it no rights at the port of the peers.
-        if self.is_client && (hello.node == 0 || !stream.is_named(hello.node)) {
+        if self.is_client && (hello.node == NodeId::NONE || !stream.is_named(hello.node)) {
             return Err(Refusal::Name {
-                ours: 0,
+                ours: NodeId::NONE,
                 theirs: hello.node,
             });
         }

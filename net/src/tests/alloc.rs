@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
 use test_support::allocator::{Counting, allocations_of_thread};
 
 use super::harness::{CLUSTER, listener};
@@ -13,27 +14,27 @@ static COUNTING: Counting = Counting;
 
 #[test]
 fn frames_do_not_allocate() {
-    let node = |id| -> Net<Arc<[u8]>> {
-        let mut config = Config::new(CLUSTER, id, id);
+    let node = |id: NodeId| -> Net<Arc<[u8]>> {
+        let mut config = Config::new(CLUSTER, id, id.to_u64());
         config.socket_buffer_bytes = Some(16 << 10);
         Net::new(config, listener()).expect("well")
     };
-    let (mut one, mut two) = (node(1), node(2));
-    one.set_peers(&[(2, two.local_addr().expect("bound"))]);
-    two.set_peers(&[(1, one.local_addr().expect("bound"))]);
+    let (mut one, mut two) = (node(NodeId(1)), node(NodeId(2)));
+    one.set_peers(&[(NodeId(2), two.local_addr().expect("bound"))]);
+    two.set_peers(&[(NodeId(1), one.local_addr().expect("bound"))]);
     let body: Arc<[u8]> = vec![7; 60_000].into();
     let mut received = 0u64;
     let mut round = |count: u64| {
         let (began, mut sent, until) = (Instant::now(), 0, received + count);
         while received < until {
-            while sent < count && one.connected(2) {
+            while sent < count && one.connected(NodeId(2)) {
                 let lane = if sent % 3 == 0 {
                     Lane::Small
                 } else {
                     Lane::Bulk
                 };
                 let body = (sent % 3 == 1).then(|| body.clone());
-                if one.send(2, lane, 1, 0, &[1; 90], body).is_err() {
+                if one.send(NodeId(2), lane, 1, 0, &[1; 90], body).is_err() {
                     break;
                 }
                 sent += 1;

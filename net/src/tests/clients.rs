@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
 use socket2::SockRef;
 
 use super::harness::{CLUSTER, World, frame};
@@ -36,7 +37,7 @@ fn connected(world: &mut World) -> (Client, Client) {
         accepted.is_some()
     });
     let (client, greeting) = dialing.join().expect("no panic").expect("connected");
-    assert_eq!((greeting.cluster, greeting.node), (CLUSTER, 2));
+    assert_eq!((greeting.cluster, greeting.node), (CLUSTER, NodeId(2)));
     (client, accepted.expect("it was handed over"))
 }
 

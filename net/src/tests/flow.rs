@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use super::harness::{Raw, World, assert_same, frame, hello, hello_frame, listener};
 use crate::{Config, Lane, SendError};
 
@@ -24,10 +26,17 @@ fn large_bodies_pass_small_buffers_in_both_directions() {
         for (from, to) in [(1, 2), (2, 1)] {
             let net = &mut world.node(from).net;
             if kind % 2 == 0 {
-                net.send(to, Lane::Bulk, kind, 0, &[kind; 200], Some(body(kind)))
-                    .expect("room");
+                net.send(
+                    NodeId(to),
+                    Lane::Bulk,
+                    kind,
+                    0,
+                    &[kind; 200],
+                    Some(body(kind)),
+                )
+                .expect("room");
             } else {
-                net.send_covered(to, Lane::Bulk, kind, 0, &[], body(kind))
+                net.send_covered(NodeId(to), Lane::Bulk, kind, 0, &[], body(kind))
                     .expect("room");
             }
         }
@@ -49,25 +58,25 @@ fn the_longest_frame_arrives_and_one_byte_more_is_refused() {
     let longest = (1 << 20) - 16;
     let net = &mut world.node(1).net;
     assert_eq!(
-        net.send(2, Lane::Bulk, 1, 0, b"", Some(vec![1; longest + 1])),
+        net.send(NodeId(2), Lane::Bulk, 1, 0, b"", Some(vec![1; longest + 1])),
         Err(SendError::TooLarge)
     );
     assert_eq!(
-        net.send(2, Lane::Bulk, 1, 0, &[0; 65_536], None),
+        net.send(NodeId(2), Lane::Bulk, 1, 0, &[0; 65_536], None),
         Err(SendError::TooLarge)
     );
     assert_eq!(
-        net.send(2, Lane::Small, 1, 0, &[0; 65_521], None),
+        net.send(NodeId(2), Lane::Small, 1, 0, &[0; 65_521], None),
         Err(SendError::TooLarge)
     );
     assert_eq!(
-        net.send(3, Lane::Small, 1, 0, b"", None),
+        net.send(NodeId(3), Lane::Small, 1, 0, b"", None),
         Err(SendError::Down),
         "node 3 is not a peer"
     );
-    net.send(2, Lane::Bulk, 1, 0, b"", Some(vec![1; longest]))
+    net.send(NodeId(2), Lane::Bulk, 1, 0, b"", Some(vec![1; longest]))
         .expect("just fits");
-    net.send(2, Lane::Small, 2, 0, &[2; 65_520], None)
+    net.send(NodeId(2), Lane::Small, 2, 0, &[2; 65_520], None)
         .expect("just fits");
     world.until("both have arrived", |w| w.node(2).kinds_from(1) == [2, 1]);
 }
@@ -81,7 +90,13 @@ fn a_small_frame_overtakes_queued_bulk() {
     }
     // The kernel now holds some of the bulk data, and the receiver has not read any of it.
     world.node(1).net.flush();
-    let begun = world.node(1).net.stats(2).expect("a peer").bytes_out as usize / 50_000;
+    let begun = world
+        .node(1)
+        .net
+        .stats(NodeId(2))
+        .expect("a peer")
+        .bytes_out as usize
+        / 50_000;
     world.node(1).small(2, 1).expect("room");
     world.until("all frames have arrived", |w| {
         w.node(2).frames().count() == 101
@@ -108,16 +123,16 @@ fn a_full_lane_refuses_frames_until_it_drains() {
         config.small_queue_bytes = 2048;
     });
     let node = world.node(1);
-    assert_eq!(node.net.room(2), 1 << 20);
+    assert_eq!(node.net.room(NodeId(2)), 1 << 20);
     let taken = (0..100)
         .take_while(|_| node.bulk(2, 1, 100_000).is_ok())
         .count();
     assert_eq!(taken, (1 << 20) / 100_020);
-    assert_eq!(node.net.room(2), (1 << 20) - taken * 100_020);
+    assert_eq!(node.net.room(NodeId(2)), (1 << 20) - taken * 100_020);
     assert_eq!(node.bulk(2, 1, 100_000), Err(SendError::Full));
     let small = (0..1000).take_while(|_| node.small(2, 2).is_ok()).count();
     assert_eq!(small, 2048 / 21, "the small lane has room of its own");
-    let stats = node.net.stats(2).expect("a peer");
+    let stats = node.net.stats(NodeId(2)).expect("a peer");
     assert_eq!(
         (stats.full, stats.queued_bytes),
         (3, taken * 100_020 + small * 21)
@@ -125,7 +140,7 @@ fn a_full_lane_refuses_frames_until_it_drains() {
     world.until("all frames have arrived", |w| {
         w.node(2).frames().count() == taken + small
     });
-    assert_eq!(world.node(1).net.room(2), 1 << 20);
+    assert_eq!(world.node(1).net.room(NodeId(2)), 1 << 20);
     world.node(1).bulk(2, 1, 100_000).expect("room again");
 }
 
@@ -149,7 +164,7 @@ fn frames_arrive_intact_however_the_stream_is_split() {
     world
         .start(2, listener(), 200)
         .net
-        .set_peers(&[(1, ([127, 0, 0, 1], 1).into())]);
+        .set_peers(&[(NodeId(1), ([127, 0, 0, 1], 1).into())]);
     world.stop(1);
     let bytes = [
         hello_frame(hello(1, 2)),
@@ -163,10 +178,10 @@ fn frames_arrive_intact_however_the_stream_is_split() {
         let (before, after) = bytes.split_at(cut);
         raw.write(before);
         // The first part is read before the second is written.
-        let taken = world.node(2).net.stats(1).expect("a peer").bytes_in as usize;
+        let taken = world.node(2).net.stats(NodeId(1)).expect("a peer").bytes_in as usize;
         world.until("the first part is read", |w| {
             let net = &w.node(2).net;
-            let now = net.stats(1).expect("a peer").bytes_in as usize;
+            let now = net.stats(NodeId(1)).expect("a peer").bytes_in as usize;
             let conns = (0..net.conns.len()).filter_map(|index| net.conns.at(index));
             let kept: usize = conns.map(|(_, conn)| conn.buffer.kept()).sum();
             now - taken + kept == cut
@@ -184,7 +199,7 @@ fn both_lanes_carry_long_heads() {
         world
             .node(1)
             .net
-            .send(2, lane, 1, 0, &head, Some(b"body".to_vec()))
+            .send(NodeId(2), lane, 1, 0, &head, Some(b"body".to_vec()))
             .expect("room");
     }
     world.until("both have arrived", |w| w.node(2).frames().count() == 2);
@@ -213,18 +228,18 @@ fn queued_frames_are_dropped_with_the_connection() {
     // A node with another body type takes the place of node 1.
     let two = world.node(2).addr;
     world.stop(1);
-    let mut config = Config::new(super::harness::CLUSTER, 1, 100);
+    let mut config = Config::new(super::harness::CLUSTER, NodeId(1), 100);
     tiny_buffers(&mut config);
     let mut one: crate::Net<Counted> = crate::Net::new(config, listener()).expect("well");
-    one.set_peers(&[(2, two)]);
+    one.set_peers(&[(NodeId(2), two)]);
     world.until("it is up", |w| {
         one.poll(w.now(), Some(Duration::ZERO), &mut |_| {})
             .expect("well");
-        one.connected(2)
+        one.connected(NodeId(2))
     });
     for _ in 0..10 {
         one.send(
-            2,
+            NodeId(2),
             Lane::Bulk,
             1,
             0,
@@ -242,7 +257,7 @@ fn queued_frames_are_dropped_with_the_connection() {
             delivered.push(format!("{event:?}"));
         })
         .expect("well");
-        !one.connected(2)
+        !one.connected(NodeId(2))
     });
     assert_eq!(std::sync::Arc::strong_count(&kept), 1, "they are dropped");
     assert!(

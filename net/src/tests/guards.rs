@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
+use ringraft_session::NodeId;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use rustls::version::TLS12;
@@ -80,7 +81,7 @@ fn tls(authority: &Authority, files: &Files, name: &str) -> Guard {
 fn nodes(one: &Guard, two: &Guard) -> World {
     let guards = [one.clone(), two.clone()];
     World::of(2, move |config| {
-        config.guard = guards[config.node_id as usize - 1].clone();
+        config.guard = guards[config.node_id.0 as usize - 1].clone();
         config.max_client_message_bytes = 1000;
     })
 }
@@ -90,7 +91,7 @@ fn refusal(one: &Guard, two: &Guard) -> Reason {
     let mut world = nodes(one, two);
     let mut found = None;
     world.until("node 1 knows why", |world| {
-        let stats = world.node(1).net.stats(2).expect("a peer");
+        let stats = world.node(1).net.stats(NodeId(2)).expect("a peer");
         assert_eq!(stats.connects, 0, "connected");
         found = stats.last_reason;
         found.is_some()
@@ -103,7 +104,7 @@ fn foreign_nodes(one: &Guard, two: &Guard) -> World {
     let mut world = nodes(one, two);
     for id in [1, 2] {
         let net = &mut world.node(id).net;
-        net.set_cluster(10 * id);
+        net.set_cluster(10 * u64::from(id));
         net.set_note(vec![id as u8; 685]);
     }
     world
@@ -122,12 +123,17 @@ fn nodes_of_different_clusters_show_each_other_their_notes_and_can_become_peers(
         for (id, peer) in [(1, 2), (2, 1)] {
             let net = &mut world.node(id).net;
             let foreign = net.next_foreign().expect("until says so");
-            assert_eq!((foreign.peer, foreign.cluster), (peer, 10 * peer));
+            assert_eq!(
+                (foreign.peer, foreign.cluster),
+                (NodeId(peer), 10 * u64::from(peer))
+            );
             assert_eq!(foreign.note, [peer as u8; 685]);
-            assert!(!net.connected(peer));
+            assert!(!net.connected(NodeId(peer)));
         }
         world.node(1).net.set_cluster(20);
-        world.until("they are peers", |world| world.node(1).net.connected(2));
+        world.until("they are peers", |world| {
+            world.node(1).net.connected(NodeId(2))
+        });
     }
 }
 
@@ -140,7 +146,7 @@ fn a_note_counts_only_from_a_node_that_the_guard_accepts() {
     for [one, two] in [keys, misnamed] {
         let mut world = foreign_nodes(&one, &two);
         world.until("node 1 has failed", |world| {
-            let stats = world.node(1).net.stats(2).expect("a peer");
+            let stats = world.node(1).net.stats(NodeId(2)).expect("a peer");
             stats.last_reason.is_some()
         });
         assert_eq!(world.node(2).net.next_foreign(), None);
@@ -155,9 +161,9 @@ fn exchange(world: &mut World) {
         .collect();
     for (from, to) in [(1, 2), (2, 1)] {
         let net = &mut world.node(from).net;
-        net.send(to, Lane::Bulk, 8, 0, b"long", Some(body.clone()))
+        net.send(NodeId(to), Lane::Bulk, 8, 0, b"long", Some(body.clone()))
             .expect("room");
-        net.send(to, Lane::Small, 9, 0, b"short", None)
+        net.send(NodeId(to), Lane::Small, 9, 0, b"short", None)
             .expect("room");
     }
     world.until("all frames have arrived", |world| {
@@ -171,7 +177,7 @@ fn exchange(world: &mut World) {
 
 fn until_connected(world: &mut World) {
     world.until("the nodes are connected", |world| {
-        world.node(1).net.connected(2) && world.node(2).net.connected(1)
+        world.node(1).net.connected(NodeId(2)) && world.node(2).net.connected(NodeId(1))
     });
 }
 
@@ -328,16 +334,19 @@ fn a_certificate_that_cannot_be_trusted_is_refused() {
         (foreign, Reason::Tls(TlsProblem::UnknownAuthority)),
         (
             misnamed,
-            Reason::Refused(Refusal::Name { ours: 1, theirs: 2 }),
+            Reason::Refused(Refusal::Name {
+                ours: NodeId(1),
+                theirs: NodeId(2),
+            }),
         ),
     ] {
         // Node 1 dials, and sees the certificate first.
         let mut world = nodes(&one, &two);
         world.until("node 1 refuses node 2", |world| {
-            let stats = world.node(1).net.stats(2).expect("a peer");
+            let stats = world.node(1).net.stats(NodeId(2)).expect("a peer");
             stats.last_reason == Some(problem)
         });
-        assert!(!world.node(1).net.connected(2));
+        assert!(!world.node(1).net.connected(NodeId(2)));
     }
 }
 
@@ -469,7 +478,7 @@ fn files_that_cannot_be_used_are_named() {
 /// The configuration that the tests of other files use.
 #[test]
 fn connections_are_not_protected_by_default() {
-    assert_eq!(Config::new(1, 1, 1).guard.loaded().kind(), 0);
+    assert_eq!(Config::new(1, NodeId(1), 1).guard.loaded().kind(), 0);
 }
 
 /// A server with an event loop of its own, whose clients are no nodes.
@@ -569,7 +578,7 @@ fn with_host_name_verification_a_certificate_names_the_listed_host() {
     let world = |names: [&'static str; 2], includes_accepted, is_listed| {
         let guards = names.map(|name| guard(name, includes_accepted));
         let mut world = World::of(2, move |config| {
-            config.guard = guards[config.node_id as usize - 1].clone();
+            config.guard = guards[config.node_id.0 as usize - 1].clone();
             config.max_client_message_bytes = 1000;
             config.max_unlisted = 1;
             let declared = ["elsewhere.test", "nowhere.test"]
@@ -585,16 +594,22 @@ fn with_host_name_verification_a_certificate_names_the_listed_host() {
             });
         });
         let two = format!("two.test:{}", world.node(2).addr.port());
-        world.node(1).net.set_named_peers(&[(2, two)]);
-        let list = [(1, "one.test:1".into())];
+        world.node(1).net.set_named_peers(&[(NodeId(2), two)]);
+        let list = [(NodeId(1), "one.test:1".into())];
         world
             .node(2)
             .net
             .set_named_peers(if is_listed { &list } else { &[] });
         world
     };
-    let by_one = Some(Reason::Refused(Refusal::Name { ours: 1, theirs: 2 }));
-    let by_two = Some(Reason::RefusedByPeer(Refusal::Name { ours: 2, theirs: 1 }));
+    let by_one = Some(Reason::Refused(Refusal::Name {
+        ours: NodeId(1),
+        theirs: NodeId(2),
+    }));
+    let by_two = Some(Reason::RefusedByPeer(Refusal::Name {
+        ours: NodeId(2),
+        theirs: NodeId(1),
+    }));
     for (names, includes_accepted, is_listed, refusal) in [
         (["one.test", "two.test"], true, true, None),
         (["127.0.0.1", "127.0.0.1"], true, true, None),
@@ -608,7 +623,7 @@ fn with_host_name_verification_a_certificate_names_the_listed_host() {
         (["nowhere.test", "two.test"], true, false, by_two),
     ] {
         world(names, includes_accepted, is_listed).until(&format!("{names:?}"), |world| {
-            let stats = world.node(1).net.stats(2).expect("a peer");
+            let stats = world.node(1).net.stats(NodeId(2)).expect("a peer");
             assert!(refusal.is_none() || stats.connects == 0, "{names:?}");
             stats.connects > 0 || refusal.is_some() && stats.last_reason == refusal
         });
@@ -634,9 +649,9 @@ fn the_listed_address_is_dialed_while_a_contested_process_elsewhere_is_connected
         let mut world = nodes(&one, &two);
         world.until("they are connected", |w| w.node(1).ups(2) == 1);
         let vacant = listener();
-        let list = [(2, vacant.local_addr().expect("it is bound"))];
+        let list = [(NodeId(2), vacant.local_addr().expect("it is bound"))];
         world.node(1).net.set_peers(&list);
-        world.node(1).net.contest(2);
+        world.node(1).net.contest(NodeId(2));
         for _ in 0..2 {
             drop(Raw::accept(&vacant, &mut world));
         }
@@ -649,7 +664,7 @@ fn the_listed_address_is_dialed_while_a_contested_process_elsewhere_is_connected
         world.until("the listed one is connected", |w| {
             w.node(1).net.peers[0].nonce == Some(201)
         });
-        world.node(1).net.contest(2);
+        world.node(1).net.contest(NodeId(2));
         assert!(!world.node(1).net.peers[0].is_sought());
     }
 }
@@ -667,7 +682,7 @@ fn a_slow_link_is_neither_stalled_nor_silent() {
         world
             .node(1)
             .net
-            .set_peers(&[(2, proxy.local_addr().expect("bound"))]);
+            .set_peers(&[(NodeId(2), proxy.local_addr().expect("bound"))]);
         let near = Raw::accept(&proxy, &mut world);
         let far = Raw::connect(world.node(2).addr);
         let carry = |from: &Raw, to: &Raw, most: usize| {
@@ -680,7 +695,7 @@ fn a_slow_link_is_neither_stalled_nor_silent() {
         world.until("they are connected", |world| {
             carry(&near, &far, 4000);
             carry(&far, &near, 4000);
-            world.node(1).net.connected(2) && world.node(2).net.connected(1)
+            world.node(1).net.connected(NodeId(2)) && world.node(2).net.connected(NodeId(1))
         });
         world.node(1).bulk(2, 1, 1 << 20).expect("room");
         for _ in 0..12 {

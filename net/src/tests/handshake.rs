@@ -3,6 +3,8 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use super::harness::{CLUSTER, Raw, Seen, World, frame, hello, hello_frame, listener};
 use crate::hello::{HELLO, Hello, REFUSE};
 use crate::{ClusterUid, Lane, Reason, Refusal};
@@ -19,8 +21,8 @@ fn peers_learn_a_new_uid_and_part_once_both_have_stored_different_ones() {
     announce(&mut world, 1, ours.stored());
     announce(&mut world, 2, theirs);
     world.until("both have heard", |w| {
-        w.node(1).net.peer_uids().eq([(2, theirs)])
-            && w.node(2).net.peer_uids().eq([(1, ours.stored())])
+        w.node(1).net.peer_uids().eq([(NodeId(2), theirs)])
+            && w.node(2).net.peer_uids().eq([(NodeId(1), ours.stored())])
     });
     announce(&mut world, 2, theirs.stored());
     world.until("a dial is refused", |w| {
@@ -35,20 +37,35 @@ fn peers_learn_a_new_uid_and_part_once_both_have_stored_different_ones() {
 #[test]
 fn two_nodes_connect_and_exchange_frames() {
     let mut world = World::of(2, |_| {});
-    assert!(!world.node(1).net.connected(2));
+    assert!(!world.node(1).net.connected(NodeId(2)));
     world.until("both are up", |w| {
         w.node(1).ups(2) == 1 && w.node(2).ups(1) == 1
     });
     let one = &mut world.node(1).net;
-    one.send(2, Lane::Small, 3, 9, b"head", None).expect("up");
-    one.send(2, Lane::Bulk, 4, 8, b"", Some(b"own checksums".to_vec()))
+    one.send(NodeId(2), Lane::Small, 3, 9, b"head", None)
         .expect("up");
-    one.send_covered(2, Lane::Bulk, 5, 7, b"covered", b"by the frame".to_vec())
-        .expect("up");
+    one.send(
+        NodeId(2),
+        Lane::Bulk,
+        4,
+        8,
+        b"",
+        Some(b"own checksums".to_vec()),
+    )
+    .expect("up");
+    one.send_covered(
+        NodeId(2),
+        Lane::Bulk,
+        5,
+        7,
+        b"covered",
+        b"by the frame".to_vec(),
+    )
+    .expect("up");
     world
         .node(2)
         .net
-        .send(1, Lane::Small, 6, 0, b"", None)
+        .send(NodeId(1), Lane::Small, 6, 0, b"", None)
         .expect("up");
     world.until("all has arrived", |w| {
         w.node(2).frames().count() == 3 && w.node(1).frames().count() == 1
@@ -68,8 +85,8 @@ fn two_nodes_connect_and_exchange_frames() {
     ];
     assert_eq!(world.node(2).seen, expected);
     let (out, back) = (
-        world.node(1).net.stats(2).expect("a peer"),
-        world.node(2).net.stats(1).expect("a peer"),
+        world.node(1).net.stats(NodeId(2)).expect("a peer"),
+        world.node(2).net.stats(NodeId(1)).expect("a peer"),
     );
     assert_eq!(
         (
@@ -114,7 +131,7 @@ fn a_pair_has_one_connection_which_an_impostor_cannot_disturb() {
     assert_eq!((kind, &head[..]), (REFUSE.kind, &refusal.encode()[..]));
     raw.until_ended(&mut world);
     assert!(
-        world.node(2).net.connected(3),
+        world.node(2).net.connected(NodeId(3)),
         "the connection of the real node 3 is unaffected"
     );
 }
@@ -125,16 +142,18 @@ fn a_node_that_restarts_with_its_directory_is_accepted() {
     for restarted in [1, 3] {
         let addr = world.stop(restarted);
         world.until("its peers are disconnected", |w| {
-            w.nodes.iter().all(|node| !node.net.connected(restarted))
+            w.nodes
+                .iter()
+                .all(|node| !node.net.connected(NodeId(restarted)))
         });
         let listener = TcpListener::bind(addr).expect("the port is free again");
-        world.start(restarted, listener, restarted * 100);
+        world.start(restarted, listener, u64::from(restarted) * 100);
         let list = world.addresses();
         world.node(restarted).net.set_peers(&list);
         world.until("it is back", |w| {
             w.nodes
                 .iter()
-                .all(|node| node.id == restarted || node.net.connected(restarted))
+                .all(|node| node.id == restarted || node.net.connected(NodeId(restarted)))
         });
     }
     assert_eq!((world.node(2).ups(1), world.node(2).ups(3)), (2, 2));
@@ -167,7 +186,7 @@ fn a_second_connection_of_a_peer_replaces_the_first() {
     world
         .start(2, listener(), 200)
         .net
-        .set_peers(&[(1, ([127, 0, 0, 1], 1).into())]);
+        .set_peers(&[(NodeId(1), ([127, 0, 0, 1], 1).into())]);
     world.stop(1);
     let addr = world.node(2).addr;
     // Node 1 is played by raw sockets. Its first connection is left half-open, as after a power
@@ -186,7 +205,7 @@ fn a_second_connection_of_a_peer_replaces_the_first() {
     world.until("the frame of the second arrives", |w| {
         w.node(2).kinds_from(1) == [1, 2]
     });
-    assert!(world.node(2).net.connected(1));
+    assert!(world.node(2).net.connected(NodeId(1)));
     let order: Vec<Seen> = world
         .node(2)
         .seen
@@ -204,17 +223,29 @@ fn a_second_connection_of_a_peer_replaces_the_first() {
 fn an_address_of_the_wrong_node_is_refused() {
     let mut world = World::of(3, |_| {});
     let (two, three) = (world.node(2).addr, world.node(3).addr);
-    world.node(1).net.set_peers(&[(2, three), (3, three)]);
+    world
+        .node(1)
+        .net
+        .set_peers(&[(NodeId(2), three), (NodeId(3), three)]);
     world.until("node 1 learns of the refusal", |w| {
-        !w.node(1).refusals(2).is_empty() && w.node(1).net.connected(3)
+        !w.node(1).refusals(2).is_empty() && w.node(1).net.connected(NodeId(3))
     });
     assert_eq!(
         world.node(1).refusals(2)[0],
-        (true, Refusal::WrongNode { ours: 3, theirs: 2 })
+        (
+            true,
+            Refusal::WrongNode {
+                ours: NodeId(3),
+                theirs: NodeId(2)
+            }
+        )
     );
     // The address is corrected at run time.
-    world.node(1).net.set_peers(&[(2, two), (3, three)]);
-    world.until("node 2 is reached", |w| w.node(1).net.connected(2));
+    world
+        .node(1)
+        .net
+        .set_peers(&[(NodeId(2), two), (NodeId(3), three)]);
+    world.until("node 2 is reached", |w| w.node(1).net.connected(NodeId(2)));
     assert_eq!(
         world.node(1).downs(3),
         [],
@@ -229,17 +260,17 @@ fn the_dialing_side_checks_the_hello_too() {
     world
         .node(1)
         .net
-        .set_peers(&[(2, others.local_addr().expect("bound"))]);
+        .set_peers(&[(NodeId(2), others.local_addr().expect("bound"))]);
     let mut raw = Raw::accept(&others, &mut world);
     let (kind, head) = raw.until_next(&mut world);
     let expected = Hello {
         address: world.node(1).addr.to_string(),
-        guard_nonce: world.node(1).net.credentials_for(2).encode(),
+        guard_nonce: world.node(1).net.credentials_for(NodeId(2)).encode(),
         ..hello(1, 2)
     };
     assert_eq!((kind, &head[..]), (HELLO.kind, &expected.encode()[..]));
     raw.write(&hello_frame(Hello {
-        node: 3,
+        node: NodeId(3),
         ..hello(2, 1)
     }));
     let (kind, head) = raw.until_next(&mut world);
@@ -247,7 +278,11 @@ fn the_dialing_side_checks_the_hello_too() {
         (kind, &head[..]),
         (
             REFUSE.kind,
-            &Refusal::WrongNode { ours: 2, theirs: 3 }.encode()[..]
+            &Refusal::WrongNode {
+                ours: NodeId(2),
+                theirs: NodeId(3)
+            }
+            .encode()[..]
         )
     );
     assert_eq!(world.node(1).ups(2), 0);
@@ -260,17 +295,19 @@ fn peers_can_be_added_and_removed_at_run_time() {
     // Node 3 may still need the connection.
     world.node(1).net.set_peers(&all[..2]);
     world.pass(Duration::from_secs(5));
-    assert!(world.node(1).net.connected(3) && world.node(3).net.connected(1));
+    assert!(world.node(1).net.connected(NodeId(3)) && world.node(3).net.connected(NodeId(1)));
     // A removed peer that is not connected is dialed no longer.
     let addr = world.stop(3);
     world.node(2).net.set_peers(&all);
-    world.until("it is down", |w| !w.node(2).net.connected(3));
+    world.until("it is down", |w| !w.node(2).net.connected(NodeId(3)));
     world.node(2).net.set_peers(&all[..2]);
-    assert_eq!(world.node(2).net.stats(3), None);
+    assert_eq!(world.node(2).net.stats(NodeId(3)), None);
     let listener = TcpListener::bind(addr).expect("the port is free again");
     world.start(3, listener, 301);
     world.node(2).net.set_peers(&all);
-    world.until("it is connected again", |w| w.node(2).net.connected(3));
+    world.until("it is connected again", |w| {
+        w.node(2).net.connected(NodeId(3))
+    });
     assert_eq!(
         (world.node(1).downs(2), world.node(2).downs(1)),
         (vec![], vec![]),
@@ -282,12 +319,12 @@ fn peers_can_be_added_and_removed_at_run_time() {
 fn an_address_that_leads_back_to_the_node_itself_is_refused() {
     let mut world = World::of(1, |_| {});
     let own = world.node(1).addr;
-    world.node(1).net.set_peers(&[(2, own)]);
+    world.node(1).net.set_peers(&[(NodeId(2), own)]);
     world.until("the refusal is reported", |w| {
         !w.node(1).refusals(2).is_empty()
     });
     assert_eq!(
         world.node(1).refusals(2)[0],
-        (true, Refusal::OwnId { node: 1 })
+        (true, Refusal::OwnId { node: NodeId(1) })
     );
 }

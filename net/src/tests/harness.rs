@@ -7,6 +7,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
+
 use crate::frame::{Decoded, Label, decode, header};
 use crate::hello::{HELLO, Hello, Refusal};
 use crate::{Config, Event, Lane, Net, Reason, SendError};
@@ -23,15 +25,15 @@ pub(super) type Body = Vec<u8>;
 /// An event with owned data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
-    Up(u64),
-    Down(u64, Reason),
+    Up(u32),
+    Down(u32, Reason),
     Refused {
-        peer: u64,
+        peer: u32,
         by_peer: bool,
         refusal: Refusal,
     },
     Frame {
-        from: u64,
+        from: u32,
         kind: u8,
         group: u32,
         head: Vec<u8>,
@@ -40,14 +42,14 @@ pub(super) enum Seen {
 }
 
 pub(super) struct Node {
-    pub(super) id: u64,
+    pub(super) id: u32,
     pub(super) net: Net<Body>,
     pub(super) addr: SocketAddr,
     pub(super) seen: Vec<Seen>,
 }
 
 impl Node {
-    pub(super) fn frames(&self) -> impl Iterator<Item = (u64, u8, &[u8])> {
+    pub(super) fn frames(&self) -> impl Iterator<Item = (u32, u8, &[u8])> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Frame {
                 from, kind, body, ..
@@ -56,21 +58,21 @@ impl Node {
         })
     }
 
-    pub(super) fn kinds_from(&self, peer: u64) -> Vec<u8> {
+    pub(super) fn kinds_from(&self, peer: u32) -> Vec<u8> {
         self.frames()
             .filter(|(from, ..)| *from == peer)
             .map(|(_, kind, _)| kind)
             .collect()
     }
 
-    pub(super) fn ups(&self, peer: u64) -> usize {
+    pub(super) fn ups(&self, peer: u32) -> usize {
         self.seen
             .iter()
             .filter(|seen| **seen == Seen::Up(peer))
             .count()
     }
 
-    pub(super) fn downs(&self, peer: u64) -> Vec<Reason> {
+    pub(super) fn downs(&self, peer: u32) -> Vec<Reason> {
         self.seen
             .iter()
             .filter_map(|seen| match seen {
@@ -80,7 +82,7 @@ impl Node {
             .collect()
     }
 
-    pub(super) fn refusals(&self, peer: u64) -> Vec<(bool, Refusal)> {
+    pub(super) fn refusals(&self, peer: u32) -> Vec<(bool, Refusal)> {
         self.seen
             .iter()
             .filter_map(|seen| match seen {
@@ -98,27 +100,34 @@ impl Node {
         self.net.rejected().load(Ordering::Relaxed)
     }
 
-    pub(super) fn small(&mut self, to: u64, kind: u8) -> Result<(), SendError> {
-        self.net.send(to, Lane::Small, kind, 0, b"small", None)
+    pub(super) fn small(&mut self, to: u32, kind: u8) -> Result<(), SendError> {
+        self.net
+            .send(NodeId(to), Lane::Small, kind, 0, b"small", None)
     }
 
-    pub(super) fn bulk(&mut self, to: u64, kind: u8, bytes: usize) -> Result<(), SendError> {
-        self.net
-            .send(to, Lane::Bulk, kind, 0, b"bulk", Some(vec![kind; bytes]))
+    pub(super) fn bulk(&mut self, to: u32, kind: u8, bytes: usize) -> Result<(), SendError> {
+        self.net.send(
+            NodeId(to),
+            Lane::Bulk,
+            kind,
+            0,
+            b"bulk",
+            Some(vec![kind; bytes]),
+        )
     }
 
     pub(super) fn poll(&mut self, now: Instant, timeout: Duration) -> usize {
         let seen = &mut self.seen;
         let mut on = |event: Event<'_>| {
             seen.push(match event {
-                Event::Up { peer, .. } => Seen::Up(peer),
-                Event::Down { peer, reason } => Seen::Down(peer, reason),
+                Event::Up { peer, .. } => Seen::Up(peer.0),
+                Event::Down { peer, reason } => Seen::Down(peer.0, reason),
                 Event::Refused {
                     peer,
                     by_peer,
                     refusal,
                 } => Seen::Refused {
-                    peer,
+                    peer: peer.0,
                     by_peer,
                     refusal,
                 },
@@ -129,7 +138,7 @@ impl Node {
                     head,
                     body,
                 } => Seen::Frame {
-                    from: peer,
+                    from: peer.0,
                     kind,
                     group,
                     head: head.to_vec(),
@@ -155,7 +164,7 @@ pub(super) struct World {
 
 impl World {
     /// Creates nodes with ids from 1 that are all peers of each other. None has been polled yet.
-    pub(super) fn of(count: u64, change: impl Fn(&mut Config) + 'static) -> Self {
+    pub(super) fn of(count: u32, change: impl Fn(&mut Config) + 'static) -> Self {
         let mut world = Self {
             nodes: Vec::new(),
             change: Box::new(change),
@@ -163,7 +172,7 @@ impl World {
             frozen: false,
         };
         for id in 1..=count {
-            world.start(id, listener(), id * 100);
+            world.start(id, listener(), u64::from(id) * 100);
         }
         let list = world.addresses();
         for node in &mut world.nodes {
@@ -173,13 +182,13 @@ impl World {
     }
 
     /// Creates nodes that are all connected to each other.
-    pub(super) fn connected(count: u64, change: impl Fn(&mut Config) + 'static) -> Self {
+    pub(super) fn connected(count: u32, change: impl Fn(&mut Config) + 'static) -> Self {
         let mut world = Self::of(count, change);
         world.until("all are connected", |world| {
             world
                 .nodes
                 .iter()
-                .all(|node| (1..=count).all(|id| id == node.id || node.net.connected(id)))
+                .all(|node| (1..=count).all(|id| id == node.id || node.net.connected(NodeId(id))))
         });
         world.until("the next connections are accepted at once", |world| {
             world.nodes.iter().all(|node| node.net.listen_at.is_none())
@@ -187,8 +196,8 @@ impl World {
         world
     }
 
-    pub(super) fn start(&mut self, id: u64, listener: TcpListener, nonce: u64) -> &mut Node {
-        let mut config = Config::new(CLUSTER, id, nonce);
+    pub(super) fn start(&mut self, id: u32, listener: TcpListener, nonce: u64) -> &mut Node {
+        let mut config = Config::new(CLUSTER, NodeId(id), nonce);
         let addr = listener.local_addr().expect("bound");
         config.address = addr.to_string();
         (self.change)(&mut config);
@@ -204,7 +213,7 @@ impl World {
     }
 
     /// Stops a node and closes its sockets.
-    pub(super) fn stop(&mut self, id: u64) -> SocketAddr {
+    pub(super) fn stop(&mut self, id: u32) -> SocketAddr {
         let at = self
             .nodes
             .iter()
@@ -213,11 +222,14 @@ impl World {
         self.nodes.remove(at).addr
     }
 
-    pub(super) fn addresses(&self) -> Vec<(u64, SocketAddr)> {
-        self.nodes.iter().map(|node| (node.id, node.addr)).collect()
+    pub(super) fn addresses(&self) -> Vec<(NodeId, SocketAddr)> {
+        self.nodes
+            .iter()
+            .map(|node| (NodeId(node.id), node.addr))
+            .collect()
     }
 
-    pub(super) fn node(&mut self, id: u64) -> &mut Node {
+    pub(super) fn node(&mut self, id: u32) -> &mut Node {
         self.nodes
             .iter_mut()
             .find(|node| node.id == id)
@@ -294,16 +306,16 @@ pub(super) fn frame(kind: u8, head: &[u8], body: &[u8]) -> Vec<u8> {
 }
 
 /// The hello of a node, with the nonce that the harness gives that node.
-pub(super) fn hello(node: u64, target: u64) -> Hello {
+pub(super) fn hello(node: u32, target: u32) -> Hello {
     Hello {
         note: Vec::new(),
         version: 2,
         oldest: 2,
         cluster: CLUSTER,
         uid: crate::ClusterUid::default(),
-        node,
-        target,
-        nonce: node * 100,
+        node: NodeId(node),
+        target: NodeId(target),
+        nonce: u64::from(node) * 100,
         guard: 0,
         guard_nonce: [0; 32],
         address: String::new(),

@@ -6,6 +6,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
+
 use super::harness::{Raw, Seen, World, frame, hello, hello_frame, listener};
 use crate::hello::{HELLO, PING};
 use crate::{Config, Reason, SendError};
@@ -19,13 +21,13 @@ fn with_a_raw_third(change: fn(&mut Config)) -> (World, Raw, std::net::TcpListen
     let mut world = World::of(2, change);
     let third = listener();
     let mut list = world.addresses();
-    list.push((3, third.local_addr().expect("bound")));
+    list.push((NodeId(3), third.local_addr().expect("bound")));
     world.node(1).net.set_peers(&list);
     let mut raw = Raw::accept(&third, &mut world);
     assert_eq!(raw.until_next(&mut world).0, HELLO.kind);
     raw.write(&hello_frame(hello(3, 1)));
     world.until("all are up", |w| {
-        w.node(1).net.connected(3) && w.node(1).net.connected(2)
+        w.node(1).net.connected(NodeId(3)) && w.node(1).net.connected(NodeId(2))
     });
     (world, raw, third)
 }
@@ -40,7 +42,7 @@ fn a_peer_that_never_reads_is_disconnected_and_the_others_are_unaffected() {
     for _ in 0..100 {
         raw.write(&frame(PING.kind, &[], &[]));
         world.pass(Duration::from_millis(50));
-        if !world.node(1).net.connected(3) {
+        if !world.node(1).net.connected(NodeId(3)) {
             break;
         }
         world
@@ -55,7 +57,8 @@ fn a_peer_that_never_reads_is_disconnected_and_the_others_are_unaffected() {
         }]
     ));
     world.until("node 2 has all its frames", |w| {
-        w.node(2).kinds_from(1).len() as u64 == w.node(1).net.stats(2).expect("a peer").frames_out
+        w.node(2).kinds_from(1).len() as u64
+            == w.node(1).net.stats(NodeId(2)).expect("a peer").frames_out
     });
     assert_eq!(
         (world.node(1).downs(2), world.node(2).downs(1)),
@@ -69,7 +72,7 @@ fn a_peer_that_starts_a_little_later_is_no_warning() {
     world.stop(1);
     let lines = |world: &mut World| world.node(2).net.peers[0].log_limiter.passed;
     world.pass(Duration::from_secs(9));
-    assert!(world.node(2).net.stats(1).expect("a peer").drops > 0);
+    assert!(world.node(2).net.stats(NodeId(1)).expect("a peer").drops > 0);
     assert_eq!(lines(&mut world), 0);
     world.pass(Duration::from_secs(9));
     assert!((1..=2).contains(&lines(&mut world)));
@@ -93,10 +96,13 @@ fn a_peer_that_restarts_is_no_warning_until_it_takes_long() {
 fn a_silent_peer_is_disconnected() {
     let (mut world, mut raw, _third) = with_a_raw_third(|_| {});
     world.pass(Duration::from_millis(2800));
-    assert!(world.node(1).net.connected(3), "not yet");
+    assert!(world.node(1).net.connected(NodeId(3)), "not yet");
     raw.write(&frame(PING.kind, &[], &[]));
     world.pass(Duration::from_millis(2800));
-    assert!(world.node(1).net.connected(3), "it sent a ping in between");
+    assert!(
+        world.node(1).net.connected(NodeId(3)),
+        "it sent a ping in between"
+    );
     world.pass(Duration::from_millis(300));
     assert_eq!(world.node(1).downs(3), [Reason::Silent]);
     assert_eq!(world.node(1).downs(2), []);
@@ -126,10 +132,10 @@ fn a_dead_peer_is_dialed_with_backoff_and_the_others_are_unaffected() {
     let mut world = World::connected(2, |_| {});
     let unused_addr = listener().local_addr().expect("bound");
     let mut list = world.addresses();
-    list.push((3, unused_addr));
+    list.push((NodeId(3), unused_addr));
     world.node(1).net.set_peers(&list);
     world.pass(Duration::from_secs(10));
-    let stats = world.node(1).net.stats(3).expect("a peer");
+    let stats = world.node(1).net.stats(NodeId(3)).expect("a peer");
     assert!(
         matches!(
             stats.last_reason,
@@ -154,7 +160,7 @@ fn a_dead_peer_is_dialed_with_backoff_and_the_others_are_unaffected() {
     let drops = stats.drops;
     world.frozen = true;
     world.until("the new address fails too", |w| {
-        w.node(1).net.stats(3).expect("a peer").drops > drops
+        w.node(1).net.stats(NodeId(3)).expect("a peer").drops > drops
     });
     world.frozen = false;
     let pause = world.node(1).net.peers[1].dial_at.expect("again") - world.node(1).net.now;
@@ -173,7 +179,7 @@ fn a_dead_peer_is_dialed_with_backoff_and_the_others_are_unaffected() {
     let list = world.addresses();
     world.node(3).net.set_peers(&list);
     world.pass(Duration::from_millis(500));
-    world.until("it is up", |w| w.node(1).net.connected(3));
+    world.until("it is up", |w| w.node(1).net.connected(NodeId(3)));
 }
 
 #[test]
@@ -205,11 +211,16 @@ fn a_connect_without_an_answer_times_out() {
         .collect();
     let mut world = World::connected(2, |_| {});
     let mut list = world.addresses();
-    list.push((3, addr));
+    list.push((NodeId(3), addr));
     world.node(1).net.set_peers(&list);
     world.pass(Duration::from_millis(2500));
     assert_eq!(
-        world.node(1).net.stats(3).expect("a peer").last_reason,
+        world
+            .node(1)
+            .net
+            .stats(NodeId(3))
+            .expect("a peer")
+            .last_reason,
         Some(Reason::NoHello)
     );
     assert_eq!(world.node(1).downs(2), []);
@@ -270,7 +281,7 @@ fn backoff_grows_after_short_connections_and_restarts_after_a_long_one() {
         world.pass(pause);
         raw = Raw::accept(&third, &mut world);
         raw.write(&hello_frame(hello(3, 1)));
-        world.until("it is up", |w| w.node(1).net.connected(3));
+        world.until("it is up", |w| w.node(1).net.connected(NodeId(3)));
     }
     world.pass(Duration::from_millis(600));
     let pause = pause_after(&mut world, raw, 7);
@@ -338,15 +349,20 @@ fn a_slow_reader_is_not_disconnected() {
         });
         world.pass(Duration::from_secs(1));
         raw.write(&frame(PING.kind, &[], &[]));
-        let before = world.node(1).net.stats(3).expect("a peer").bytes_out;
+        let before = world
+            .node(1)
+            .net
+            .stats(NodeId(3))
+            .expect("a peer")
+            .bytes_out;
         world.frozen = true;
         world.until("a little is taken", |w| {
             let mut bytes = [0; 4096];
             let _ = raw.stream.read(&mut bytes);
-            w.node(1).net.stats(3).expect("a peer").bytes_out > before
+            w.node(1).net.stats(NodeId(3)).expect("a peer").bytes_out > before
         });
         world.frozen = false;
-        assert!(world.node(1).net.connected(3), "after {seconds} s");
+        assert!(world.node(1).net.connected(NodeId(3)), "after {seconds} s");
     }
 }
 

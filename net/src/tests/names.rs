@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use super::harness::{Seen, World, listener};
 use crate::{Lane, Resolver};
 
@@ -71,9 +73,11 @@ fn dead() -> SocketAddr {
 }
 
 /// Nodes 1 to `count`, which know each other as `node-1`, `node-2` and so on.
-fn named(count: u64, names: &Names) -> World {
+fn named(count: u32, names: &Names) -> World {
     let mut world = World::of(count, |_| {});
-    let list: Vec<_> = (1..=count).map(|id| (id, format!("node-{id}"))).collect();
+    let list: Vec<_> = (1..=count)
+        .map(|id| (NodeId(id), format!("node-{id}")))
+        .collect();
     for node in &mut world.nodes {
         node.net.config.resolver = names.resolver();
         node.net.set_named_peers(&list);
@@ -82,10 +86,10 @@ fn named(count: u64, names: &Names) -> World {
 }
 
 fn all_up(world: &mut World) -> bool {
-    let ids: Vec<u64> = world.nodes.iter().map(|node| node.id).collect();
+    let ids: Vec<u32> = world.nodes.iter().map(|node| node.id).collect();
     let is_up = |node: &super::harness::Node| {
         ids.iter()
-            .all(|id| *id == node.id || node.net.connected(*id))
+            .all(|id| *id == node.id || node.net.connected(NodeId(*id)))
     };
     world.nodes.iter().all(is_up)
 }
@@ -100,10 +104,12 @@ fn a_peer_is_connected_once_its_name_resolves() {
     // Node 3 cannot be resolved, and dials no other node.
     world.node(3).net.set_named_peers(&[]);
     world.until("the others are connected", |w| {
-        w.node(1).net.connected(2) && names.asked("node-3") >= 2
+        w.node(1).net.connected(NodeId(2)) && names.asked("node-3") >= 2
     });
-    assert!(!world.node(1).net.connected(3));
-    let list: Vec<_> = (1..=3).map(|id| (id, format!("node-{id}"))).collect();
+    assert!(!world.node(1).net.connected(NodeId(3)));
+    let list: Vec<_> = (1..=3)
+        .map(|id| (NodeId(id), format!("node-{id}")))
+        .collect();
     names.set("node-3", &[world.node(3).addr]);
     world.node(3).net.set_named_peers(&list);
     world.until("it is reached", all_up);
@@ -122,14 +128,14 @@ fn a_peer_that_moved_to_another_address_is_found() {
         world.stop(moved);
         let other = 3 - moved;
         world.until("it is disconnected", |w| {
-            !w.node(other).net.connected(moved)
+            !w.node(other).net.connected(NodeId(moved))
         });
         // It cannot resolve its peer, so the other side has to find it.
-        let addr = world.start(moved, listener(), moved * 100).addr;
+        let addr = world.start(moved, listener(), u64::from(moved) * 100).addr;
         let as_before = format!("node-{other}");
         let net = &mut world.node(moved).net;
         net.config.resolver = Names::default().resolver();
-        net.set_named_peers(&[(other, as_before)]);
+        net.set_named_peers(&[(NodeId(other), as_before)]);
         names.set(&format!("node-{moved}"), &[addr]);
         world.until("it is found at its new address", all_up);
     }
@@ -139,10 +145,13 @@ fn a_peer_that_moved_to_another_address_is_found() {
 fn an_attempt_at_an_old_address_is_replaced_by_one_at_the_new() {
     let names = Names::default();
     let mut world = named(2, &names);
-    world.node(2).net.set_named_peers(&[(1, "nowhere".into())]);
+    world
+        .node(2)
+        .net
+        .set_named_peers(&[(NodeId(1), "nowhere".into())]);
     names.set("node-2", &[dead()]);
     world.until("it was tried", |w| {
-        w.node(1).net.stats(2).expect("a peer").drops >= 3
+        w.node(1).net.stats(NodeId(2)).expect("a peer").drops >= 3
     });
     names.set("node-2", &[world.node(2).addr]);
     world.until("they are connected", all_up);
@@ -153,9 +162,14 @@ fn an_attempt_at_an_old_address_is_replaced_by_one_at_the_new() {
 fn all_addresses_of_a_name_are_tried() {
     let names = Names::default();
     let mut world = named(2, &names);
-    world.node(2).net.set_named_peers(&[(1, "nowhere".into())]);
+    world
+        .node(2)
+        .net
+        .set_named_peers(&[(NodeId(1), "nowhere".into())]);
     names.set("node-2", &[dead(), dead(), world.node(2).addr]);
-    world.until("the right one is found", |w| w.node(1).net.connected(2));
+    world.until("the right one is found", |w| {
+        w.node(1).net.connected(NodeId(2))
+    });
 }
 
 #[test]
@@ -167,7 +181,9 @@ fn a_hanging_lookup_blocks_only_its_own_name() {
         names.set(&format!("node-{id}"), &[world.node(id).addr]);
     }
     world.node(3).net.set_named_peers(&[]);
-    world.until("the others are connected", |w| w.node(1).net.connected(2));
+    world.until("the others are connected", |w| {
+        w.node(1).net.connected(NodeId(2))
+    });
     for round in 1..=20 {
         world.node(1).small(2, round).expect("it is up");
         world.until("it arrives", |w| w.node(2).frames().count() >= round.into());
@@ -181,7 +197,9 @@ fn a_hanging_lookup_blocks_only_its_own_name() {
         "each of the two others starts one lookup and waits for it"
     );
     names.release();
-    let list: Vec<_> = (1..=3).map(|id| (id, format!("node-{id}"))).collect();
+    let list: Vec<_> = (1..=3)
+        .map(|id| (NodeId(id), format!("node-{id}")))
+        .collect();
     world.node(3).net.set_named_peers(&list);
     world.until("all are connected", all_up);
 }
@@ -201,9 +219,9 @@ fn a_panicking_resolver_is_a_failed_lookup() {
         assert!(!first, "the resolver of this test panics once");
         Ok(vec![addr])
     });
-    net.set_named_peers(&[(2, "two".into())]);
-    world.node(2).net.set_peers(&[(1, dead())]);
-    world.until("it is asked again", |w| w.node(1).net.connected(2));
+    net.set_named_peers(&[(NodeId(2), "two".into())]);
+    world.node(2).net.set_peers(&[(NodeId(1), dead())]);
+    world.until("it is asked again", |w| w.node(1).net.connected(NodeId(2)));
     assert!(*asked.lock().expect("the lock is not poisoned") >= 2);
 }
 
@@ -211,19 +229,24 @@ fn a_panicking_resolver_is_a_failed_lookup() {
 fn the_larger_id_dials_a_peer_that_cannot_reach_it() {
     let mut world = World::of(2, |_| {});
     let one = world.node(1).addr;
-    world.node(1).net.set_peers(&[(2, dead())]);
-    world.node(2).net.set_peers(&[(1, one)]);
+    world.node(1).net.set_peers(&[(NodeId(2), dead())]);
+    world.node(2).net.set_peers(&[(NodeId(1), one)]);
     world.until("they are connected", all_up);
     world
         .node(1)
         .net
-        .send(2, Lane::Small, 1, 0, b"", None)
+        .send(NodeId(2), Lane::Small, 1, 0, b"", None)
         .expect("up");
     world.until("it arrives", |w| w.node(2).frames().count() == 1);
     // The same after the connection is lost.
     world.stop(2);
-    world.until("it is disconnected", |w| !w.node(1).net.connected(2));
-    world.start(2, listener(), 200).net.set_peers(&[(1, one)]);
+    world.until("it is disconnected", |w| {
+        !w.node(1).net.connected(NodeId(2))
+    });
+    world
+        .start(2, listener(), 200)
+        .net
+        .set_peers(&[(NodeId(1), one)]);
     world.until("they are connected again", all_up);
 }
 
@@ -266,7 +289,7 @@ fn when_both_dial_at_once_they_keep_the_same_connection() {
                 !world.node(id).seen.iter().any(is_refusal),
                 "crossing connections are not reported as refusals"
             );
-            assert!(world.node(id).net.connected(other), "round {round}");
+            assert!(world.node(id).net.connected(NodeId(other)), "round {round}");
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use ringraft_session::NodeId;
 use socket2::{Domain, Socket, Type};
 
 use super::harness::{Raw, Seen, World, frame, hello, hello_frame, listener};
@@ -32,9 +33,12 @@ fn next_hello(raw: &mut Raw, world: &mut World) -> Hello {
     Hello::decode(&Frame { label, head, body }, HELLO).expect("a hello")
 }
 
-fn expect_refusal(raw: &mut Raw, world: &mut World, theirs: u64) {
-    world.pass(Config::new(0, 0, 0).hello_timeout);
-    let refusal = Refusal::Stranger { ours: 1, theirs };
+fn expect_refusal(raw: &mut Raw, world: &mut World, theirs: u32) {
+    world.pass(Config::new(0, NodeId(1), 0).hello_timeout);
+    let refusal = Refusal::Stranger {
+        ours: NodeId(1),
+        theirs: NodeId(theirs),
+    };
     let expected = (REFUSE.kind, refusal.encode().to_vec());
     assert_eq!(raw.until_next(world), expected);
 }
@@ -60,7 +64,7 @@ fn a_stranger_learns_nothing_and_displaces_nobody() {
         ..hello(2, 1)
     };
     // Later than a connection of node 2 itself could cross that of node 1.
-    world.pass(Config::new(0, 0, 0).backoff_max);
+    world.pass(Config::new(0, NodeId(1), 0).backoff_max);
     let mut raw = dial(&mut world, of_another_process);
     let answer = next_hello(&mut raw, &mut world);
     assert_eq!((answer.note, answer.guard_nonce), (vec![], [0; 32]));
@@ -68,7 +72,7 @@ fn a_stranger_learns_nothing_and_displaces_nobody() {
     vet(&mut world, 1);
     expect_refusal(&mut raw, &mut world, 2);
     assert_eq!(world.node(1).seen[seen..], []);
-    assert!(world.node(1).net.connected(2));
+    assert!(world.node(1).net.connected(NodeId(2)));
 }
 
 #[test]
@@ -110,7 +114,7 @@ fn an_applicant_for_which_the_owner_vouches_loses_no_frame() {
 #[test]
 fn a_node_that_echoes_what_was_sent_to_its_listed_address_is_admitted() {
     let (mut world, listed) = (World::of(1, |_| {}), listener());
-    let list = [(2, listed.local_addr().expect("bound"))];
+    let list = [(NodeId(2), listed.local_addr().expect("bound"))];
     world.node(1).net.set_peers(&list);
     let with = |words: [&[u8]; 2]| {
         let mut hello = hello(2, 1);
@@ -128,13 +132,13 @@ fn a_node_that_echoes_what_was_sent_to_its_listed_address_is_admitted() {
         dialed_token(world)[8..16] == [7; 8]
     });
     raw.read();
-    assert!(!world.node(1).net.connected(2));
+    assert!(!world.node(1).net.connected(NodeId(2)));
 
     drop(listed);
     world.until("node 2 is admitted", |world| {
         raw = dial(world, with([&[7; 8], &token[..8]]));
         raw.until_next(world);
-        world.node(1).net.connected(2)
+        world.node(1).net.connected(NodeId(2))
     });
 }
 
@@ -145,7 +149,9 @@ fn a_listed_machine_and_an_open_node_need_no_proof() {
         let allowlist = world.node(1).net.allowlist();
         allowlist.set_others((!is_open).then_some("127.0.0.6:1").into_iter());
         let _raw = dial(&mut world, hello(3, 1));
-        world.until("it is admitted", |world| world.node(1).net.connected(3));
+        world.until("it is admitted", |world| {
+            world.node(1).net.connected(NodeId(3))
+        });
     }
 }
 
@@ -172,9 +178,9 @@ fn an_unclaimed_node_admits_anybody_and_later_forgets_all_but_its_leader() {
 
     let net = &mut world.node(1).net;
     net.allowlist().set_unclaimed(false);
-    net.drop_unvetted(|peer| peer == 2);
+    net.drop_unvetted(|peer| peer == NodeId(2));
     assert_eq!(
-        [2, 3, 4].map(|id| net.stats(id).is_some()),
+        [2, 3, 4].map(|id| net.stats(NodeId(id)).is_some()),
         [true, false, false]
     );
     stays.until_ended(&mut world);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use super::harness::{CLUSTER, Raw, World, frame, hello, hello_frame};
 use crate::hello::{HELLO, Hello, REFUSE};
 use crate::{Config, Refusal};
@@ -133,12 +135,18 @@ fn a_connection_with_another_guard_is_refused() {
 
 #[test]
 fn a_node_with_the_same_id_is_refused() {
-    is_refused(hello(2, 2), Refusal::OwnId { node: 2 });
+    is_refused(hello(2, 2), Refusal::OwnId { node: NodeId(2) });
 }
 
 #[test]
 fn a_hello_to_another_node_is_refused() {
-    is_refused(hello(1, 3), Refusal::WrongNode { ours: 2, theirs: 3 });
+    is_refused(
+        hello(1, 3),
+        Refusal::WrongNode {
+            ours: NodeId(2),
+            theirs: NodeId(3),
+        },
+    );
 }
 
 #[test]
@@ -204,7 +212,7 @@ fn a_peer_that_sends_garbage_is_disconnected_and_may_return() {
     world
         .start(2, two, 200)
         .net
-        .set_peers(&[(1, ([127, 0, 0, 1], 1).into())]);
+        .set_peers(&[(NodeId(1), ([127, 0, 0, 1], 1).into())]);
     world.stop(1);
     let too_long = frame(1, b"", &vec![0; 5 << 20]);
     let mut damaged = frame(1, b"some head", &[]);

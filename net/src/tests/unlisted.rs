@@ -3,18 +3,20 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use super::harness::{Raw, World, hello, hello_frame, listener};
 use crate::hello::{HELLO, Hello, REFUSE};
 use crate::{Reason, Refusal};
 
 fn both_up(world: &mut World) -> bool {
-    world.node(1).net.connected(2) && world.node(2).net.connected(1)
+    world.node(1).net.connected(NodeId(2)) && world.node(2).net.connected(NodeId(1))
 }
 
 /// Ends the connection of nodes 1 and 2, and waits until both know.
 fn disconnect(world: &mut World) {
     let (one, two) = (world.node(1).downs(2).len(), world.node(2).downs(1).len());
-    world.node(1).net.disconnect(2, Reason::Closed);
+    world.node(1).net.disconnect(NodeId(2), Reason::Closed);
     world.until("both know of the loss", |w| {
         w.node(1).downs(2).len() > one && w.node(2).downs(1).len() > two
     });
@@ -74,9 +76,9 @@ fn a_joiner_is_found_again_after_a_restart_of_either_side_or_both() {
         for &id in restarted {
             let addr = world.stop(id);
             let again = TcpListener::bind(addr).expect("the port is free again");
-            world.start(id, again, id * 100 + 1);
+            world.start(id, again, u64::from(id) * 100 + 1);
         }
-        world.node(2).net.set_peers(&[(1, addr)]);
+        world.node(2).net.set_peers(&[(NodeId(1), addr)]);
         world.until("they are connected again", both_up);
     }
 }
@@ -115,16 +117,21 @@ fn an_unlisted_peer_that_stays_away_is_forgotten() {
     world.stop(2);
     world.until("it is down", |w| w.node(1).downs(2).len() == 1);
     world.pass(Duration::from_secs(55));
-    let drops = world.node(1).net.stats(2).expect("still dialed").drops;
+    let drops = world
+        .node(1)
+        .net
+        .stats(NodeId(2))
+        .expect("still dialed")
+        .drops;
     assert!(drops > 50, "{drops} attempts in 55 s");
     world.pass(Duration::from_secs(10));
-    assert_eq!(world.node(1).net.stats(2), None);
+    assert_eq!(world.node(1).net.stats(NodeId(2)), None);
     assert_eq!(world.node(1).downs(2).len(), 1);
 }
 
 /// Connects by hand to the only node, as a node with this id.
 fn connect(world: &mut World, hello: Hello) -> (Raw, u8, Vec<u8>) {
-    let mut raw = Raw::connect(world.node(hello.target).addr);
+    let mut raw = Raw::connect(world.node(hello.target.0).addr);
     raw.write(&hello_frame(hello));
     let (kind, head) = raw.until_next(world);
     (raw, kind, head)
@@ -139,8 +146,8 @@ fn unlisted_peers_are_limited_and_a_disconnected_one_makes_room() {
     assert_eq!(kind, HELLO.kind);
     let (_, kind, head) = connect(&mut world, hello(13, 1));
     let refusal = Refusal::TooManyUnlisted {
-        ours: 1,
-        theirs: 13,
+        ours: NodeId(1),
+        theirs: NodeId(13),
     };
     assert_eq!((kind, &head[..]), (REFUSE.kind, &refusal.encode()[..]));
     drop(first);
@@ -148,14 +155,16 @@ fn unlisted_peers_are_limited_and_a_disconnected_one_makes_room() {
     let (_third, kind, _) = connect(&mut world, hello(13, 1));
     assert_eq!(kind, HELLO.kind);
     let net = &world.node(1).net;
-    assert!(net.connected(12) && net.connected(13) && net.stats(11).is_none());
+    assert!(
+        net.connected(NodeId(12)) && net.connected(NodeId(13)) && net.stats(NodeId(11)).is_none()
+    );
 }
 
 #[test]
 fn a_listed_peer_does_not_count_as_unlisted() {
     let mut world = World::of(1, |config| config.max_unlisted = 1);
     let dead = listener().local_addr().expect("bound");
-    world.node(1).net.set_peers(&[(12, dead)]);
+    world.node(1).net.set_peers(&[(NodeId(12), dead)]);
     for id in [11, 12] {
         let (raw, kind, _) = connect(&mut world, hello(id, 1));
         assert_eq!(kind, HELLO.kind, "node {id}");
@@ -184,10 +193,12 @@ fn a_process_that_was_replaced_does_not_take_its_node_id_back() {
         theirs: 0xA,
     };
     assert_eq!((kind, &head[..]), (REFUSE.kind, &refusal.encode()[..]));
-    assert!(world.node(2).net.connected(1));
+    assert!(world.node(2).net.connected(NodeId(1)));
     // It may return when the other one is gone, which is then the one that was replaced.
     drop(second);
-    world.until("the second is down", |w| !w.node(2).net.connected(1));
+    world.until("the second is down", |w| {
+        !w.node(2).net.connected(NodeId(1))
+    });
     let (_first, kind, _) = connect(&mut world, process(0xA));
     assert_eq!(kind, HELLO.kind);
     assert_eq!(connect(&mut world, process(0xB)).1, REFUSE.kind);
@@ -197,7 +208,7 @@ fn a_process_that_was_replaced_does_not_take_its_node_id_back() {
 fn a_protected_process_is_replaced_only_from_its_own_address() {
     let mut world = World::connected(2, |_| {});
     let list = world.addresses();
-    world.node(1).net.protect(2, true);
+    world.node(1).net.protect(NodeId(2), true);
     let twin = world.start(2, listener(), 201);
     twin.net.set_peers(&list[..1]);
     world.pass(Duration::from_secs(10));
@@ -205,7 +216,7 @@ fn a_protected_process_is_replaced_only_from_its_own_address() {
     let (ours, theirs) = (200, 201);
     let refused = (false, Refusal::Duplicate { ours, theirs });
     assert_eq!(world.node(1).refusals(2).last(), Some(&refused));
-    world.node(1).net.protect(2, false);
+    world.node(1).net.protect(NodeId(2), false);
     world.until("the second is connected", |w| w.node(1).ups(2) == 2);
 }
 
@@ -236,8 +247,8 @@ fn two_processes_with_one_id_do_not_take_turns() {
 fn a_contested_process_with_two_addresses_is_sought_once() {
     let mut world = World::connected(2, |config| config.address = "127.0.0.1:1".into());
     for _ in 0..30 {
-        world.node(1).net.contest(2);
-        world.node(2).net.contest(1);
+        world.node(1).net.contest(NodeId(2));
+        world.node(2).net.contest(NodeId(1));
         world.pass(Duration::from_secs(1));
     }
     assert_eq!(world.node(2).ups(1), 2);

@@ -5,6 +5,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use ringraft_session::NodeId;
+
 use super::flow::tiny_buffers;
 use super::harness::{CLUSTER, World, listener};
 use crate::{BodyBytes, Config, FrameBody, Lane, Net, RawSlice};
@@ -50,10 +52,10 @@ fn a_volatile_body_is_not_copied_and_its_change_harms_no_other_frame() {
     // A node with another body type takes the place of node 1.
     let mut world = World::connected(2, tiny_buffers);
     world.stop(1);
-    let mut config = Config::new(CLUSTER, 1, 100);
+    let mut config = Config::new(CLUSTER, NodeId(1), 100);
     tiny_buffers(&mut config);
     let mut one = Net::new(config, listener()).expect("a valid configuration");
-    one.set_peers(&[(2, world.node(2).addr)]);
+    one.set_peers(&[(NodeId(2), world.node(2).addr)]);
     let poll = |one: &mut Net<Mapped>, world: &World| {
         one.poll(world.now(), Some(Duration::ZERO), &mut |_| {})
             .expect("the poll works");
@@ -61,11 +63,12 @@ fn a_volatile_body_is_not_copied_and_its_change_harms_no_other_frame() {
     };
     world.until("it is up", |world| {
         poll(&mut one, world);
-        one.connected(2)
+        one.connected(NodeId(2))
     });
 
     for (kind, body) in [(1, Some(Mapped::of(&file))), (2, None)] {
-        one.send(2, Lane::Bulk, kind, 0, b"", body).expect("room");
+        one.send(NodeId(2), Lane::Bulk, kind, 0, b"", body)
+            .expect("room");
     }
     one.flush();
     fill(2);

@@ -211,7 +211,7 @@ impl Survey<'_> {
 
     fn listen(&self, listener: TcpListener) -> std::io::Result<Net<Vec<u8>>> {
         let nonce = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?;
-        let mut config = net::Config::new(WAITING, node_id(self.config.id).0.into(), nonce.max(1));
+        let mut config = net::Config::new(WAITING, node_id(self.config.id), nonce.max(1));
         config.guard = self.guard.clone();
         config.max_client_message_bytes = MAX_REQUEST_BYTES;
         Net::new(config, listener)

@@ -3,7 +3,7 @@
 use storage::Membership;
 
 use crate::config::Config;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::util::clock::micros;
 
 /// The unit of [`SnapshotTrigger::lead`], as a part of an interval.
@@ -54,7 +54,7 @@ impl SnapshotTrigger {
     /// Founders go by their indexes among the members. After a snapshot the node's distance to the
     /// other members is unknown, and repeating the same lead would align the node with another
     /// member.
-    pub(crate) fn stagger(&mut self, membership: &Membership, id: u64) {
+    pub(crate) fn stagger(&mut self, membership: &Membership, id: NodeId) {
         let members = membership.members();
         let count = members.len() as u64;
         self.lead = match members.iter().position(|member| member.id == id) {

@@ -65,7 +65,7 @@ impl Snapshotter {
         let last = if state.term == 0 { state.index } else { newest };
         let mut trigger =
             SnapshotTrigger::new(config, last, context.clock.now_us(), context.nonce >> 1);
-        trigger.stagger(&state.membership, config.host.id.0.into());
+        trigger.stagger(&state.membership, config.host.id);
         if is_durable {
             // These entries are not applied again, and still fill the log.
             let reader = context.log.reader();
@@ -107,8 +107,7 @@ impl Snapshotter {
     /// A snapshot has replaced the state.
     pub(super) fn restored(&mut self, identity: &NodeIdentity, state: &mut State, now_us: u64) {
         self.trigger.captured(state.applied(), now_us);
-        self.trigger
-            .stagger(state.membership(), identity.id.0.into());
+        self.trigger.stagger(state.membership(), identity.id);
         if let Some(on_disk) = &mut self.on_disk {
             on_disk.continue_from(state.applied(), &mut state.effects_mut().timers);
             self.trigger.supersede_soon();

@@ -5,10 +5,10 @@
 //! `on_requested` and `on_loaded` assert the first half, and the simulator's check "liveness"
 //! covers the second.
 
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 
 #[derive(Default)]
-pub(super) struct ColdReads(Vec<(u64, State)>);
+pub(super) struct ColdReads(Vec<(NodeId, State)>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -19,7 +19,7 @@ enum State {
 
 impl ColdReads {
     /// The last entry in memory from `next` on. `None`: the entries have to be read first.
-    pub(super) fn loaded_from(&mut self, peer: u64, next: Index) -> Option<Index> {
+    pub(super) fn loaded_from(&mut self, peer: NodeId, next: Index) -> Option<Index> {
         match self.0.iter().find(|it| it.0 == peer).map(|it| it.1) {
             Some(State::Loaded { first, last }) if (first..=last).contains(&next) => {
                 return Some(last);
@@ -31,25 +31,25 @@ impl ColdReads {
     }
 
     /// A peer and its first entry, if a request has to be sent.
-    pub(super) fn wanted(&self) -> Option<(u64, Index)> {
+    pub(super) fn wanted(&self) -> Option<(NodeId, Index)> {
         self.0.iter().find_map(|(peer, state)| match state {
             State::Wanted { first } => Some((*peer, *first)),
             _ => None,
         })
     }
 
-    pub(super) fn on_requested(&mut self, peer: u64) {
+    pub(super) fn on_requested(&mut self, peer: NodeId) {
         debug_assert!(!self.is_requested(peer), "a second request for peer {peer}");
         self.set(peer, State::Requested);
     }
 
-    pub(super) fn on_loaded(&mut self, peer: u64, first: Index, last: Index) {
+    pub(super) fn on_loaded(&mut self, peer: NodeId, first: Index, last: Index) {
         debug_assert!(self.is_requested(peer), "no request for peer {peer}");
         self.set(peer, State::Loaded { first, last });
     }
 
     /// Forgets the other peers, unless their request is in flight.
-    pub(super) fn retain(&mut self, keeps: impl Fn(u64) -> bool) {
+    pub(super) fn retain(&mut self, keeps: impl Fn(NodeId) -> bool) {
         self.0.retain(|it| keeps(it.0) || it.1 == State::Requested);
     }
 
@@ -58,11 +58,11 @@ impl ColdReads {
         self.0.shrink_to_fit();
     }
 
-    fn is_requested(&self, peer: u64) -> bool {
+    fn is_requested(&self, peer: NodeId) -> bool {
         self.0.contains(&(peer, State::Requested))
     }
 
-    fn set(&mut self, peer: u64, state: State) {
+    fn set(&mut self, peer: NodeId, state: State) {
         self.0.retain(|it| it.0 != peer);
         self.0.push((peer, state));
     }

@@ -9,7 +9,6 @@
 use crate::event::{EventWriter, Record, public_index};
 use crate::flow::consensus::Engine;
 use crate::life_cycle::controller::Event;
-use crate::raft::Id;
 use crate::types::NodeId;
 
 /// The leader that the node follows, or its own leadership.
@@ -23,7 +22,7 @@ pub(super) struct EventRecorder {
     writer: EventWriter,
     leadership: Option<Leadership>,
     /// The target of the transfer in progress, as of `Core::transfer_target`.
-    transfer: Option<Option<Id>>,
+    transfer: Option<Option<NodeId>>,
     /// Committed members are reported up to this index. `is_member`: those members include this
     /// node.
     members: u64,
@@ -33,7 +32,7 @@ pub(super) struct EventRecorder {
 
 /// A peer that is connected, or was at the beginning of this turn.
 struct Peer {
-    id: u64,
+    id: NodeId,
     /// A connection was lost in this turn.
     was_lost: bool,
     /// The peer was reported as up.
@@ -90,7 +89,7 @@ impl EventRecorder {
         }
     }
 
-    pub(super) fn peer_up(&mut self, id: u64) {
+    pub(super) fn peer_up(&mut self, id: NodeId) {
         if self.peers.iter().all(|peer| peer.id != id) {
             self.peers.reserve_exact(1); // There are few.
             self.peers.push(Peer {
@@ -107,7 +106,7 @@ impl EventRecorder {
         self.is_member = false;
     }
 
-    pub(super) fn peer_down(&mut self, id: u64) {
+    pub(super) fn peer_down(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.was_lost = true;
         }
@@ -126,10 +125,7 @@ impl Engine {
         let term = self.core.term();
         let leadership = match (self.core.is_leader(), self.core.leader()) {
             (true, _) => Some(Leadership::Own { term }),
-            (false, Some(leader)) => Some(Leadership::Of {
-                leader: leader.node_id(),
-                term,
-            }),
+            (false, Some(leader)) => Some(Leadership::Of { leader, term }),
             (false, None) => None,
         };
         self.events.set_leadership(leadership);
@@ -141,7 +137,7 @@ impl Engine {
         if transfer != self.events.transfer {
             self.events.transfer = transfer;
             if let Some(to) = transfer {
-                let (term, to) = (self.core.term(), to.map(Id::node_id));
+                let (term, to) = (self.core.term(), to);
                 let (is_named, to) = (to.is_some(), to.unwrap_or(self.shared.identity.id));
                 let record = Record::TransfersLeadership { term, to, is_named };
                 self.events.record(record);
@@ -165,7 +161,7 @@ impl Engine {
         let Some(membership) = latest else {
             return;
         };
-        let own = u64::from(self.shared.identity.id.0);
+        let own = self.shared.identity.id;
         let is_member = membership.members().iter().any(|member| member.id == own);
         self.events.members = membership.index;
         self.notify(Event::MembersCommitted);
@@ -199,9 +195,7 @@ impl Engine {
     /// Whether a peer has come or gone, or has yet to catch up with this leader.
     pub(super) fn watches_peers(&self) -> bool {
         let is_behind = |peer: &Peer| {
-            !peer.has_caught_up
-                && self.core.is_leader()
-                && self.core.membership().1.has(Id(peer.id))
+            !peer.has_caught_up && self.core.is_leader() && self.core.membership().1.has(peer.id)
         };
         let mut peers = self.events.peers.iter();
         peers.any(|peer| peer.was_lost || !peer.is_reported || is_behind(peer))
@@ -216,7 +210,7 @@ impl Engine {
         } = self;
         let (writer, members) = (&mut events.writer, core.membership().1);
         events.peers.retain_mut(|peer| {
-            let id = NodeId::from_wide(peer.id);
+            let id = peer.id;
             let is_up = met.is_up(peer.id);
             if std::mem::take(&mut peer.was_lost) && peer.is_reported {
                 (peer.is_reported, peer.has_caught_up) = (false, false);
@@ -226,8 +220,8 @@ impl Engine {
                 peer.is_reported = true;
                 writer.publish(Record::PeerUp { peer: id });
             }
-            let is_behind = !peer.has_caught_up && core.is_leader() && members.has(Id(peer.id));
-            if is_behind && is_up && core.has_caught_up(Id(peer.id)) {
+            let is_behind = !peer.has_caught_up && core.is_leader() && members.has(peer.id);
+            if is_behind && is_up && core.has_caught_up(peer.id) {
                 peer.has_caught_up = true;
                 writer.publish(Record::CaughtUp { peer: id });
             }

@@ -131,7 +131,7 @@ impl Engine {
         }
         if let Some((leader, delays)) = self.core.update(Core::due_report) {
             // Without room the report is lost, and the next report replaces it.
-            self.try_send_bulk(leader.0, BulkMessage::Delays(delays));
+            self.try_send_bulk(leader, BulkMessage::Delays(delays));
         }
         // Without heartbeats, the next turn may be far away.
         let expires_us = if is_quiescent || self.core.leader().is_none() {

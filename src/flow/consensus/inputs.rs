@@ -10,8 +10,9 @@ use crate::flow::links::rings::{
 };
 use crate::life_cycle::controller::Event;
 use crate::life_cycle::rules::is_empty_voter;
-use crate::raft::{self, Id, Message, Outcome};
+use crate::raft::{self, Message, Outcome};
 use crate::request::latency::Stamp;
+use crate::types::NodeId;
 
 impl Engine {
     /// Takes a vote, a heartbeat, an acknowledgement or a change of a connection.
@@ -45,15 +46,13 @@ impl Engine {
                 // The peer may already belong to the new group.
                 PeerEvent::Up { incarnation, .. } => {
                     self.met.insert(slot.from, incarnation);
-                    self.step(now_us, |core, sizes| {
-                        core.peer_up(now_us, Id(slot.from), sizes)
-                    });
+                    self.step(now_us, |core, sizes| core.peer_up(now_us, slot.from, sizes));
                 }
                 _ => {}
             }
             return Take::Taken;
         }
-        let from = Id(slot.from);
+        let from = slot.from;
         match slot.event {
             PeerEvent::Message(message) => self.on_message(now_us, slot, message),
             PeerEvent::Up {
@@ -97,7 +96,7 @@ impl Engine {
     }
 
     fn on_message(&mut self, now_us: u64, slot: &InSmall, mut message: Message) {
-        let from = Id(slot.from);
+        let from = slot.from;
         if self.life_cycle.has_open_seat(slot.from) {
             if message.is_promise() {
                 return;
@@ -148,19 +147,19 @@ impl Engine {
         }
     }
 
-    fn on_peer_down(&mut self, now_us: u64, peer: u64) {
+    fn on_peer_down(&mut self, now_us: u64, peer: NodeId) {
         self.met.set_up(peer, false);
         self.events.peer_down(peer);
         self.note_lost_forwards(now_us, peer);
         self.step_then(
             now_us,
-            |core, _| core.peer_down(now_us, Id(peer)),
+            |core, _| core.peer_down(now_us, peer),
             // Before the requests fail, whose callers may ask for the reason.
             |engine, ()| engine.sample(now_us),
         );
     }
 
-    fn on_peer_up(&mut self, now_us: u64, peer: u64, incarnation: u64, has_joined: bool) {
+    fn on_peer_up(&mut self, now_us: u64, peer: NodeId, incarnation: u64, has_joined: bool) {
         self.forget_former_peers();
         self.events.peer_up(peer);
         self.sampler.expedite();
@@ -171,18 +170,17 @@ impl Engine {
         let is_new = before != Some(incarnation);
         self.step(now_us, |core, sizes| {
             if is_new && before.is_some() {
-                core.peer_replaced(Id(peer));
+                core.peer_replaced(peer);
             }
-            core.set_empty_voter(now_us, Id(peer), is_empty, is_new);
-            core.peer_up(now_us, Id(peer), sizes);
+            core.set_empty_voter(now_us, peer, is_empty, is_new);
+            core.peer_up(now_us, peer, sizes);
         });
     }
 
     /// Prunes the tables that grow with each new peer.
     fn forget_former_peers(&mut self) {
         let (own, members) = (self.life_cycle.own().id, self.core.membership().1);
-        let keeps =
-            |id| id == own || members.has(Id(id)) || self.shared.network.levels.remembers(id);
+        let keeps = |id| id == own || members.has(id) || self.shared.network.levels.remembers(id);
         self.met.retain(keeps);
         self.publisher.retain_ack_metadata(keeps);
         self.sizes.cold_reads().retain(keeps);
@@ -245,7 +243,7 @@ impl Engine {
                 }
             }
             InBulkMessage::Paused(message) => self.step(now_us, |core, sizes| {
-                core.receive(now_us, Id(slot.from), &message, &[], sizes);
+                core.receive(now_us, slot.from, &message, &[], sizes);
             }),
             InBulkMessage::Refused { limit } => self.refused(now_us, slot.from, limit, &slot.body),
             InBulkMessage::Nothing | InBulkMessage::Reset => {}
@@ -288,17 +286,17 @@ impl Engine {
             TransferEvent::Sent { to, index } => {
                 self.hold_for(to, index, Some(0), now_us);
                 self.step(now_us, |core, sizes| {
-                    core.snapshot_sent(now_us, Id(to), index, sizes);
+                    core.snapshot_sent(now_us, to, index, sizes);
                 });
             }
             TransferEvent::Loaded { peer, first, last } => {
                 self.sizes.cold_reads().on_loaded(peer, first, last);
                 self.step(now_us, |core, sizes| {
-                    core.entries_loaded(now_us, Id(peer), sizes);
+                    core.entries_loaded(now_us, peer, sizes);
                 });
             }
             TransferEvent::Failed { to } => {
-                self.step(now_us, |core, _| core.snapshot_failed(now_us, Id(to)));
+                self.step(now_us, |core, _| core.snapshot_failed(now_us, to));
             }
         }
         Take::Taken

@@ -11,7 +11,7 @@ use crate::error::TransferError;
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::Proposal;
 use crate::flow::links::shared::Stop;
-use crate::raft::{Core, Id, TransferRefused};
+use crate::raft::{Core, TransferRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
@@ -40,7 +40,7 @@ impl Engine {
     pub(super) fn transfer_leadership(&mut self, now_us: u64, slot: &Proposal, by_request: bool) {
         let to = self.with_payload(slot, |bytes| bytes.try_into().map(u64::from_le_bytes));
         let to = to.expect("this process has encoded it");
-        let to = Some(NodeId::from_wide(to)).filter(|to| to.0 > 0);
+        let to = NodeId::from_u64(to).filter(|to| *to != NodeId::NONE);
         let token = Token(slot.token);
         if self.core.is_leader() && to == Some(self.shared.identity.id) {
             self.core.update(Core::keep_leadership); // This node leads already.
@@ -49,13 +49,12 @@ impl Engine {
             return;
         }
         self.finish_transfer(); // Of an earlier request.
-        if let Some(id) = self.core.stalled_successor(to.map(Id::from)) {
-            let node = id.node_id();
+        if let Some(node) = self.core.stalled_successor(to) {
             self.answer_transfer(token, Err(TransferError::Stalled { node }));
             return;
         }
         let begin = |core: &mut Core, _: &_| {
-            core.transfer(now_us, to.map(Id::from))?;
+            core.transfer(now_us, to)?;
             if by_request {
                 core.mark_transfer_as_requested();
             }
@@ -75,7 +74,7 @@ impl Engine {
     fn why_not(&self, refused: TransferRefused, to: Option<NodeId>) -> TransferError {
         match refused {
             TransferRefused::NotLeader => TransferError::NotLeader {
-                leader: self.core.leader().map(Id::node_id),
+                leader: self.core.leader(),
             },
             TransferRefused::InProgress => TransferError::InProgress,
             TransferRefused::NotVoter => TransferError::NotVoter {
@@ -91,7 +90,7 @@ impl Engine {
             return;
         };
         let outcome = match self.core.leader() {
-            Some(leader) if self.core.term() > term => Ok(leader.node_id()),
+            Some(leader) if self.core.term() > term => Ok(leader),
             Some(_) if self.core.is_leader() && !self.core.is_transferring() => {
                 Err(TransferError::NotElected)
             }
@@ -146,8 +145,8 @@ impl Engine {
     /// Whether this node is connected to a leader or to a quorum, or is about to continue alone.
     fn can_learn_of_commits(&self) -> bool {
         let (own, members) = (self.life_cycle.own().id, self.core.membership().1);
-        let has_leader = self.core.leader().is_some_and(|id| self.met.is_up(id.0));
-        let is_reachable = |Id(id)| u64::from(id == own || self.met.is_up(id));
+        let has_leader = self.core.leader().is_some_and(|id| self.met.is_up(id));
+        let is_reachable = |id| u64::from(id == own || self.met.is_up(id));
         let has_quorum = !members.voters.is_empty() && members.quorum_index(is_reachable) > 0;
         (has_leader || has_quorum) && !self.is_out() || self.life_cycle.departure().is_some()
     }

@@ -17,7 +17,6 @@ use crate::life_cycle::controller::{
     Action, Event, Facts, LifeCycle, Outcome, Requester, Start, Timeouts,
 };
 use crate::life_cycle::members::{Own, ids_of, open_seats};
-use crate::raft::Id;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::wire::level::Level;
@@ -64,7 +63,7 @@ impl Engine {
         call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T,
     ) -> T {
         let (core, shared) = (&self.core, &self.shared);
-        let is_in_force = core.membership().1.has(Id(self.life_cycle.own().id));
+        let is_in_force = core.membership().1.has(self.life_cycle.own().id);
         let facts = Facts {
             ids: shared.ids(),
             writer: &self.writer,
@@ -76,7 +75,7 @@ impl Engine {
             members: self.membership(),
             last_index: core.last_index(),
             commit: core.commit(),
-            leader: core.leader().map(|id| id.0),
+            leader: core.leader(),
             leads: core.is_leader(),
             votes: core.votes(),
             is_member: is_in_force && !core.is_excluded() && !shared.consensus.is_removed(),
@@ -86,12 +85,12 @@ impl Engine {
             met: &self.met,
             levels: &shared.network.levels,
             published: &shared.life_cycle,
-            has_caught_up: &|id| core.has_caught_up(Id(id)),
-            is_empty_voter: &|id| core.empty_voters().any(|empty| empty == Id(id)),
-            awaits_founder: &|id| core.awaits_founder(Id(id)),
+            has_caught_up: &|id| core.has_caught_up(id),
+            is_empty_voter: &|id| core.empty_voters().any(|empty| empty == id),
+            awaits_founder: &|id| core.awaits_founder(id),
             is_refused: &|id| {
                 let shown = shared.report.refusals.shown(shared.clock.now_us());
-                shown.iter().any(|one| u64::from(one.peer.0) == id)
+                shown.iter().any(|one| one.peer == id)
             },
         };
         let deferred_commit = self.life_cycle.defers_commit();
@@ -177,7 +176,7 @@ impl Engine {
                 changed.err().map(Outcome::ChangeImpossible)
             }
             Some(Action::TransferLeadership { to }) => {
-                let begun = self.step(now_us, |core, _| core.transfer(now_us, Some(Id(to))));
+                let begun = self.step(now_us, |core, _| core.transfer(now_us, Some(to)));
                 begun.is_ok().then_some(Outcome::TransferBegun)
             }
         };

@@ -30,7 +30,7 @@ use std::time::Duration;
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::BulkMessage;
 use crate::flow::links::shared::start_time::Clocks;
-use crate::raft::{Id, Membership, Message};
+use crate::raft::{Membership, Message};
 use crate::types::{NodeId, Term};
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::time::TimeMessage;
@@ -91,7 +91,7 @@ impl Reference {
 /// The wall clock of a peer.
 #[derive(Clone, Copy, Debug)]
 struct WallClock {
-    peer: u64,
+    peer: NodeId,
     /// The reading, and when it arrived.
     reading: Reference,
     /// The reading was at most this old then.
@@ -147,13 +147,13 @@ impl Engine {
     /// counts as agreeing with log time.
     fn ask_voters_for_wall_clocks(&mut self, now_us: u64) {
         self.log_clock.wall_clocks.clear();
-        let own = self.log_clock.id();
+        let own = self.shared.identity.id;
         let peer_at = |members: &Membership, at| {
-            let is_peer = |id: &Id| *id != own && members.is_voter(*id);
+            let is_peer = |id: &NodeId| *id != own && members.is_voter(*id);
             members.members().filter(is_peer).nth(at)
         };
         let mut at = 0;
-        while let Some(Id(peer)) = peer_at(self.core.membership().1, at) {
+        while let Some(peer) = peer_at(self.core.membership().1, at) {
             self.ask_for_time(now_us, peer);
             at += 1;
         }
@@ -164,12 +164,12 @@ impl Engine {
         if !self.log_clock.observe(now_us, stamp_us)
             && let Some(leader) = self.core.leader()
         {
-            self.ask_for_time_again(now_us, leader.0);
+            self.ask_for_time_again(now_us, leader);
         }
     }
 
     /// A peer has connected.
-    pub(super) fn ask_new_peer_for_time(&mut self, now_us: u64, peer: u64) {
+    pub(super) fn ask_new_peer_for_time(&mut self, now_us: u64, peer: NodeId) {
         if !self.core.is_leader() {
             self.log_clock.confirmed_term = None;
             self.ask_for_time(now_us, peer);
@@ -177,7 +177,12 @@ impl Engine {
     }
 
     /// A peer has sent a message.
-    pub(super) fn ask_for_unconfirmed_time(&mut self, now_us: u64, peer: u64, message: &Message) {
+    pub(super) fn ask_for_unconfirmed_time(
+        &mut self,
+        now_us: u64,
+        peer: NodeId,
+        message: &Message,
+    ) {
         if self.log_clock.confirmed_term == Some(self.core.term()) {
             return;
         }
@@ -185,20 +190,20 @@ impl Engine {
             // This node may be about to lead. The answer takes one round trip, and the votes take
             // flushes too.
             self.ask_for_time(now_us, peer);
-        } else if self.log_clock.reference.is_none() || self.core.leader() == Some(Id(peer)) {
+        } else if self.log_clock.reference.is_none() || self.core.leader() == Some(peer) {
             self.ask_for_time_again(now_us, peer);
         }
     }
 
     #[cold]
-    fn ask_for_time_again(&mut self, now_us: u64, peer: u64) {
+    fn ask_for_time_again(&mut self, now_us: u64, peer: NodeId) {
         if self.log_clock.next_question_us <= now_us {
             self.log_clock.next_question_us = now_us + ASK_AGAIN_US;
             self.ask_for_time(now_us, peer);
         }
     }
 
-    fn ask_for_time(&mut self, now_us: u64, peer: u64) {
+    fn ask_for_time(&mut self, now_us: u64, peer: NodeId) {
         let token = self.time_token(now_us);
         let question = BulkMessage::Time(TimeMessage::Question { token });
         self.try_send_bulk(peer, question);
@@ -212,11 +217,11 @@ impl Engine {
 
     /// Answers a question for the time, or takes an answer.
     #[cold]
-    pub(super) fn exchange_time(&mut self, peer: u64, message: TimeMessage) {
+    pub(super) fn exchange_time(&mut self, peer: NodeId, message: TimeMessage) {
         let clocks @ Clocks {
             now_us, wall_us, ..
         } = Clocks::read(&self.shared.clock);
-        let is_from_leader = self.core.leader() == Some(Id(peer));
+        let is_from_leader = self.core.leader() == Some(peer);
         match (message, self.log_clock.reference) {
             (TimeMessage::Question { token }, reference) => {
                 if let Some(log_us) = reference.map(|own| own.at(now_us)) {
@@ -250,9 +255,9 @@ impl Engine {
             (TimeMessage::WallClock { token, wall_us }, reference) => {
                 let round_trip_us = self.time_token(now_us).wrapping_sub(token);
                 let is_wanted = reference.is_none() || self.core.is_leader();
-                let is_voter = self.core.membership().1.is_voter(Id(peer));
+                let is_voter = self.core.membership().1.is_voter(peer);
                 // Only the restored directories have the backup's lag.
-                let lacks_lag = self.core.empty_voters().any(|it| it == Id(peer));
+                let lacks_lag = self.core.empty_voters().any(|it| it == peer);
                 let lag_us = self.shared.identity.start_time.stored.lag_us;
                 let wall_us = if lacks_lag && reference.is_none() {
                     wall_us.saturating_sub(lag_us)
@@ -293,10 +298,6 @@ impl LogClock {
         }
     }
 
-    fn id(&self) -> Id {
-        Id(self.node.0.into())
-    }
-
     /// A timestamp of another leader arrived at `now_us`. Returns whether this node's reference is
     /// recent, and agrees with the timestamp. If they disagree, either time may be wrong, or the
     /// timestamp is old.
@@ -319,7 +320,7 @@ impl LogClock {
     }
 
     /// A peer's wall clock showed `wall_us`, at most `age_us` ago.
-    fn note_wall_clock(&mut self, now_us: u64, peer: u64, wall_us: u64, age_us: u64) {
+    fn note_wall_clock(&mut self, now_us: u64, peer: NodeId, wall_us: u64, age_us: u64) {
         let reading = Reference {
             log_us: wall_us,
             at_us: now_us,
@@ -337,7 +338,7 @@ impl LogClock {
     fn lead(&mut self, now_us: u64, wall_us: u64, members: &Membership) {
         let clocks = std::mem::take(&mut self.wall_clocks);
         let median = || {
-            let of_voters = clocks.iter().filter(|it| members.is_voter(Id(it.peer)));
+            let of_voters = clocks.iter().filter(|it| members.is_voter(it.peer));
             let present = of_voters.map(|clock| clock.nearest(now_us, wall_us));
             let mut times = Vec::from_iter(present.chain([wall_us]));
             times.sort_unstable();
@@ -383,11 +384,11 @@ impl LogClock {
     /// The time nearest to `log_us` from which no majority of the voters' wall clocks differs in
     /// the same direction.
     fn agreed_us(&self, now_us: u64, wall_us: u64, log_us: u64, members: &Membership) -> u64 {
-        let clock_of = |id: Id| {
-            if id == self.id() {
+        let clock_of = |id: NodeId| {
+            if id == self.node {
                 return wall_us;
             }
-            let clock = self.wall_clocks.iter().find(|clock| clock.peer == id.0);
+            let clock = self.wall_clocks.iter().find(|clock| clock.peer == id);
             clock.map_or(log_us, |clock| clock.nearest(now_us, log_us))
         };
         let earliest_us = members.quorum_index(clock_of);
@@ -442,12 +443,12 @@ mod tests {
         LogClock::new(NodeId(1), 0, last_us)
     }
 
-    fn voters(count: u64) -> Membership {
-        Membership::of_voters((1..=count).map(Id).collect())
+    fn voters(count: u32) -> Membership {
+        Membership::of_voters((1..=count).map(NodeId).collect())
     }
 
     impl LogClock {
-        fn stamp_among(&mut self, now_us: u64, wall_us: u64, count: u64) -> u64 {
+        fn stamp_among(&mut self, now_us: u64, wall_us: u64, count: u32) -> u64 {
             let steady = self.steady(now_us);
             steady.unwrap_or_else(|| self.steer(now_us, wall_us, &voters(count)))
         }
@@ -486,7 +487,7 @@ mod tests {
         const HOUR: i64 = 3_600 * SECOND as i64;
         // The number of voters, the errors of the clocks from the leader's on, and how far log time
         // moves in 100 s. The other voters do not tell their wall clocks.
-        let cases: [(u64, &[i64], i64); 13] = [
+        let cases: [(u32, &[i64], i64); 13] = [
             (3, &[HOUR, 0, 0], 0),
             (3, &[-HOUR, 0, 0], 0),
             (3, &[900_000, 0, 0], 0),
@@ -505,7 +506,7 @@ mod tests {
             let mut log = clock(0);
             let mut last = log.stamp_among(0, EPOCH, count);
             for (peer, error) in (2..).zip(&errors[1..]) {
-                log.note_wall_clock(0, peer, EPOCH.saturating_add_signed(*error), 0);
+                log.note_wall_clock(0, NodeId(peer), EPOCH.saturating_add_signed(*error), 0);
             }
             for now in (1..=1_000).map(|step| step * SECOND / 10) {
                 let wall = (EPOCH + now).saturating_add_signed(errors[0]);
@@ -555,10 +556,10 @@ mod tests {
         for (own, peers, first) in cases {
             let (mut log, now) = (clock(EPOCH - 600 * SECOND), 5 * SECOND);
             // Node 9 votes no more, and the clock of each peer was set since its first answer.
-            log.note_wall_clock(0, 9, behind, 0);
+            log.note_wall_clock(0, NodeId(9), behind, 0);
             for (peer, wall) in (2..).zip(peers) {
-                log.note_wall_clock(0, peer, 0, 0);
-                log.note_wall_clock(SECOND, peer, wall - 4 * SECOND, 0);
+                log.note_wall_clock(0, NodeId(peer), 0, 0);
+                log.note_wall_clock(SECOND, NodeId(peer), wall - 4 * SECOND, 0);
             }
             log.lead(now, own, &voters(5));
             assert_eq!(
@@ -572,7 +573,7 @@ mod tests {
     #[test]
     fn a_late_reading_of_a_right_clock_does_not_set_log_time_back() {
         let (mut log, now) = (clock(0), 600 * SECOND);
-        log.note_wall_clock(now, 2, EPOCH + SECOND, now);
+        log.note_wall_clock(now, NodeId(2), EPOCH + SECOND, now);
         log.lead(now, EPOCH + now, &voters(3));
         assert_eq!(log.stamp(now, EPOCH + now), EPOCH + now);
     }

@@ -4,7 +4,7 @@
 //! unknown outcome after an election timeout, long before the proposal timeout.
 
 use crate::flow::consensus::Engine;
-use crate::raft::Id;
+use crate::types::NodeId;
 
 /// The proposals that were forwarded in `term` before `before_us`. The unanswered proposals fail at
 /// `due_us`.
@@ -17,8 +17,8 @@ pub(super) struct LostForwards {
 
 impl Engine {
     /// The connection to a peer has ended.
-    pub(super) fn note_lost_forwards(&mut self, now_us: u64, peer: u64) {
-        if self.core.is_leader() || self.core.leader() != Some(Id(peer)) {
+    pub(super) fn note_lost_forwards(&mut self, now_us: u64, peer: NodeId) {
+        if self.core.is_leader() || self.core.leader() != Some(peer) {
             return;
         }
         let term = self.core.term();

@@ -13,7 +13,7 @@ use crate::flow::consensus::Engine;
 use crate::flow::links::rings::{ApplyEvent, Proposal};
 use crate::life_cycle::controller::Event;
 use crate::life_cycle::members::{InForce, ids_of, is_taken_back, open_seats, with_roles};
-use crate::raft::{self, ChangeRefused, Id};
+use crate::raft::{self, ChangeRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::types::NodeId;
@@ -135,7 +135,7 @@ impl Engine {
     /// The members that have another address than in the last members that are known to be
     /// committed. A leader makes one change at a time, so a later entry proves that too, unless it
     /// takes the change back.
-    pub(super) fn moving(&self) -> Box<[u64]> {
+    pub(super) fn moving(&self) -> Box<[NodeId]> {
         let (current, commit) = (self.membership(), self.core.highest_commit_ever());
         let is_proven = |it: &Membership| it.index < current.index && !is_taken_back(it, &current);
         let is_committed = |it: &&Arc<Membership>| it.index <= commit || is_proven(it);
@@ -191,11 +191,10 @@ impl Engine {
         let next = planned.map_err(|refused| self.refusal(refused))?;
         self.check_versions(target)?;
         // The log has to tell which directory votes.
-        if let Some(&id) = next.voters.iter().find(|id| self.met.get(id.0).is_none()) {
+        if let Some(&id) = next.voters.iter().find(|id| self.met.get(**id).is_none()) {
             let (_, current) = self.core.membership();
             if !current.is_voter(id) {
-                let node = id.node_id();
-                return Err(ChangeError::NotCaughtUp { node });
+                return Err(ChangeError::NotCaughtUp { node: id });
             }
         }
         let index = self.core.last_index() + 1;
@@ -204,10 +203,9 @@ impl Engine {
             .map_err(|error| ChangeError::Invalid(error.to_string()))?;
         // If this leader failed in the joint step, such voters could elect no other leader, and so
         // never fill their open seats.
-        let open =
-            Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(&Id(*id))));
+        let open = Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(&*id)));
         if next.is_joint() && 2 * open.len() >= next.voters.len() {
-            let node = NodeId::from_wide(open[0]);
+            let node = open[0];
             return Err(ChangeError::NotCaughtUp { node });
         }
         let term = self.core.term();
@@ -225,14 +223,14 @@ impl Engine {
     fn refusal(&self, refused: ChangeRefused) -> ChangeError {
         match refused {
             ChangeRefused::NotLeader => ChangeError::NotLeader {
-                leader: self.core.leader().map(Id::node_id),
+                leader: self.core.leader(),
             },
             ChangeRefused::InProgress => ChangeError::InProgress,
             ChangeRefused::Unexpected { .. } => ChangeError::Outdated {
                 current: public_index(&self.membership()),
             },
             ChangeRefused::NoVoter => ChangeError::Invalid("no member would vote".into()),
-            ChangeRefused::NotCaughtUp { id } => ChangeError::NotCaughtUp { node: id.node_id() },
+            ChangeRefused::NotCaughtUp { id } => ChangeError::NotCaughtUp { node: id },
             ChangeRefused::NothingToTakeBack => ChangeError::NothingToTakeBack,
         }
     }

@@ -22,6 +22,7 @@
 
 use crate::config::group::GroupConfig;
 use crate::request::token::Token;
+use crate::types::NodeId;
 use crate::util::clock::micros;
 
 /// The committed bytes are sampled this often in the time that they cover.
@@ -55,7 +56,7 @@ pub(super) struct Overload {
     is_old: bool,
     /// The bytes that each refused node may forward beyond the limit; negative for a node that was
     /// ahead.
-    credits: Vec<(u64, i64)>,
+    credits: Vec<(NodeId, i64)>,
     /// A *sweep* is due, which refuses the commands in the ring that have waited too long.
     is_sweep_due: bool,
     next_sweep_us: u64,
@@ -153,7 +154,7 @@ impl Overload {
     }
 
     /// The leader has appended so many bytes of this node's commands, within the limit.
-    pub(super) fn note_admitted(&mut self, node: u64, bytes: usize) {
+    pub(super) fn note_admitted(&mut self, node: NodeId, bytes: usize) {
         // All credits together are at most half of the limit.
         let most = (self.max_bytes / (2 * self.credits.len() as u64).max(8)) as i64;
         for (_, credit) in self.credits.iter_mut().filter(|it| it.0 != node) {
@@ -162,7 +163,12 @@ impl Overload {
     }
 
     /// Decides whether the leader appends so many bytes of commands that this node has forwarded.
-    pub(super) fn admits_forwarded(&mut self, node: u64, backlog_bytes: u64, bytes: usize) -> bool {
+    pub(super) fn admits_forwarded(
+        &mut self,
+        node: NodeId,
+        backlog_bytes: u64,
+        bytes: usize,
+    ) -> bool {
         if backlog_bytes <= self.max_bytes || !self.is_old {
             self.note_admitted(node, bytes);
             return true;
@@ -279,7 +285,7 @@ mod tests {
             assert_eq!(
                 (
                     overload.room(backlog).is_none(),
-                    !overload.admits_forwarded(2, backlog, 1)
+                    !overload.admits_forwarded(NodeId(2), backlog, 1)
                 ),
                 (defers, refuses),
                 "{case}"
@@ -320,9 +326,9 @@ mod tests {
     #[test]
     fn forwarded_commands_get_as_many_bytes_as_those_of_the_leader() {
         let mut overload = after(MB, 3000, true);
-        assert!(!overload.admits_forwarded(2, 4 * MB, 1000));
-        overload.note_admitted(1, 3000);
-        let admitted = (0..9).filter(|_| overload.admits_forwarded(2, 4 * MB, 1000));
+        assert!(!overload.admits_forwarded(NodeId(2), 4 * MB, 1000));
+        overload.note_admitted(NodeId(1), 3000);
+        let admitted = (0..9).filter(|_| overload.admits_forwarded(NodeId(2), 4 * MB, 1000));
         assert_eq!(admitted.count(), 3);
     }
 
@@ -332,7 +338,8 @@ mod tests {
         let mut admitted = [0; 3];
         for _ in 0..10 {
             for (node, backlog) in [(0, MB), (0, 4 * MB), (1, 4 * MB), (1, 4 * MB), (2, 4 * MB)] {
-                admitted[node] += u32::from(overload.admits_forwarded(node as u64, backlog, 1000));
+                admitted[node] +=
+                    u32::from(overload.admits_forwarded(NodeId(node as u32), backlog, 1000));
             }
         }
         assert_eq!(admitted, [10, 9, 9]);

@@ -95,9 +95,7 @@ impl Engine {
     fn check_reset(&mut self, now_us: u64) -> Result<(), ResetError> {
         let checked = self.core.update(|core| core.check_reset(now_us));
         checked.map_err(|refused| match refused {
-            ResetRefused::HasLeader { leader } => ResetError::HasLeader {
-                leader: leader.node_id(),
-            },
+            ResetRefused::HasLeader { leader } => ResetError::HasLeader { leader },
             ResetRefused::NotMember => ResetError::NotMember,
             ResetRefused::DataLoss => ResetError::DataLoss,
         })

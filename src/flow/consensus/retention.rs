@@ -17,8 +17,7 @@
 
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::LogOperation;
-use crate::raft::Id;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 
 /// How often a log that is held back is compacted further.
 const REVIEW_US: u64 = 100_000;
@@ -53,7 +52,7 @@ pub(super) struct Retention {
 }
 
 struct CatchingUp {
-    id: u64,
+    id: NodeId,
     /// The follower needs the entries after this one.
     after: Index,
     heard_us: u64,
@@ -78,7 +77,13 @@ impl Retention {
 
 impl Engine {
     /// A follower was offered the snapshot of `index`, has a longer part of it, or has stored it.
-    pub(super) fn hold_for(&mut self, id: u64, index: Index, part_bytes: Option<u64>, now_us: u64) {
+    pub(super) fn hold_for(
+        &mut self,
+        id: NodeId,
+        index: Index,
+        part_bytes: Option<u64>,
+        now_us: u64,
+    ) {
         let timeout_us = self.limits.election_timeout_us;
         let max_wait_us = part_bytes.map_or(OFFER_TIMEOUTS * timeout_us, |bytes| {
             STUCK_TIMEOUTS * timeout_us + bytes / VERIFIED_BYTES_PER_US
@@ -194,7 +199,7 @@ impl Engine {
         let stuck_us = STUCK_TIMEOUTS * self.limits.election_timeout_us;
         let silent_us = SILENT_TIMEOUTS * self.limits.election_timeout_us;
         retention.followers.retain_mut(|follower| {
-            let Some(peer) = core.followers().find(|peer| peer.id == Id(follower.id)) else {
+            let Some(peer) = core.followers().find(|peer| peer.id == follower.id) else {
                 return false;
             };
             if follower.after < peer.matched {
@@ -216,7 +221,7 @@ impl Engine {
                 tracing::warn!(
                     node,
                     group,
-                    peer = follower.id,
+                    peer = follower.id.0,
                     catch_up_bytes,
                     "log not kept for a follower that catches up, so it needs another snapshot: it is stuck, the log has outgrown \
                      Builder::catch_up_bytes, or the disk is short of space or damaged"

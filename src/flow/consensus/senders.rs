@@ -18,6 +18,7 @@ use crate::flow::links::rings::{
     ApplyEvent, BulkMessage, LogOperation, LogWrite, SendBulk, SendSmall, SnapshotRequest,
 };
 use crate::raft::Message;
+use crate::types::NodeId;
 
 /// The slots of a send ring for the messages of one input: a few for each peer.
 pub(crate) const SEND_ROOM: usize = 64;
@@ -147,7 +148,7 @@ impl Senders {
 /// Messages to the peers, and to the other stages.
 impl Senders {
     /// Sends on the small lane. Without room the message is lost.
-    pub(super) fn try_send_small(&mut self, to: u64, message: Message) {
+    pub(super) fn try_send_small(&mut self, to: NodeId, message: Message) {
         let _ = self.rings.send_small.try_send(|slot| {
             slot.to = to;
             slot.message = message;
@@ -157,7 +158,7 @@ impl Senders {
     /// Sends anything but an append on the bulk lane. The caller knows that there is room.
     pub(super) fn send_bulk(
         &mut self,
-        to: u64,
+        to: NodeId,
         message: BulkMessage,
         fill: impl FnOnce(&mut Vec<u8>),
     ) {
@@ -166,7 +167,7 @@ impl Senders {
     }
 
     /// Sends a message without a payload on the bulk lane. Without room the message is lost.
-    pub(super) fn try_send_bulk(&mut self, to: u64, message: BulkMessage, log: &LogSizes) {
+    pub(super) fn try_send_bulk(&mut self, to: NodeId, message: BulkMessage, log: &LogSizes) {
         if !self.rings.send_bulk.has_room(ORDER_RESERVE + 1) {
             return;
         }
@@ -181,7 +182,7 @@ impl Senders {
     }
 
     /// Fills a slot of ring 5, and wakes nobody.
-    fn publish_bulk(&mut self, to: u64, message: BulkMessage, fill: impl FnOnce(&mut Vec<u8>)) {
+    fn publish_bulk(&mut self, to: NodeId, message: BulkMessage, fill: impl FnOnce(&mut Vec<u8>)) {
         let sent = self.rings.send_bulk.try_send_silently(|slot| {
             slot.to = to;
             slot.message = message;
@@ -243,7 +244,7 @@ impl Senders {
             sent += 1;
         }
         while self.can_trim_bulk() {
-            self.send_bulk(0, BulkMessage::Nothing, |_| {});
+            self.send_bulk(NodeId::NONE, BulkMessage::Nothing, |_| {});
             sent += 1;
         }
         sent

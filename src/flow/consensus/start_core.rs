@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::config::group::is_restored;
 use crate::flow::links::context::Context;
 use crate::life_cycle::members::Own;
-use crate::raft::{self, Core, Id};
+use crate::raft::{self, Core};
 use crate::util::clock::micros;
 
 pub(super) fn start_core<D: Dir>(context: &Context<'_, D>, applied: u64) -> Core {
@@ -29,7 +29,7 @@ pub(super) fn start_core<D: Dir>(context: &Context<'_, D>, applied: u64) -> Core
 
 fn core_config(config: &Config, seed: u64) -> raft::CoreConfig {
     raft::CoreConfig {
-        id: config.host.id.into(),
+        id: config.host.id,
         election_timeout_us: micros(config.group.election_timeout),
         fail_back_us: micros(config.group.fail_back),
         heartbeat_us: micros(config.group.heartbeat_interval()),
@@ -58,7 +58,7 @@ fn initial_state(
     let own = Own::of(recovered);
     raft::InitialState {
         term: recovered.vote.term,
-        vote: recovered.vote.voted_for.map(Id),
+        vote: recovered.vote.voted_for,
         base_index: recovered.first_index - 1,
         base_term: recovered.prev_term,
         term_spans: recovered.term_runs.clone(),
@@ -113,11 +113,14 @@ mod tests {
         let config = Config::joining(NodeId(4), "unused", "n4:1", "test");
         let memory = Memory::new(1);
         let open = || {
-            let log = Log::open(memory.clone(), Options::default(), 1, 0, 4);
+            let log = Log::open(memory.clone(), Options::default(), 1, 0, NodeId(4));
             log.expect("the directory is intact")
         };
         let (mut log, _) = open();
-        let members = vec![Member::voter(1, "n1:1"), Member::voter(4, "n4:1")];
+        let members = vec![
+            Member::voter(NodeId(1), "n1:1"),
+            Member::voter(NodeId(4), "n4:1"),
+        ];
         let members = Membership::new(7, 2, members).expect("two members");
         let mut records = Vec::new();
         for (index, kind, payload) in [
@@ -155,7 +158,7 @@ mod tests {
         };
         assert!(append.spans.push(2, 2), "there is room for one");
         let sizes = LogSizes::new(log.reader(), Watermarks::default(), 2);
-        core.receive(0, Id(1), &Message::Append(append), &[], &sizes);
+        core.receive(0, NodeId(1), &Message::Append(append), &[], &sizes);
         assert_eq!(core.membership(), (0, &raft::Membership::default()));
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Deref;
 use crate::flow::consensus::Engine;
 use crate::flow::consensus::log_sizes::LogSizes;
 use crate::flow::links::rings::InBulk;
-use crate::raft::{Core, Id, Message};
+use crate::raft::{Core, Message};
 
 /// The core, which only this file can change.
 pub(super) struct GuardedCore(Core);
@@ -68,7 +68,7 @@ impl Engine {
         let memberships = slot.records.memberships.iter();
         let memberships = Vec::from_iter(memberships.map(|one| (one.index, own.ids_of(one))));
         let core = &mut self.core.0;
-        core.receive(now_us, Id(slot.from), append, &memberships, &self.sizes);
+        core.receive(now_us, slot.from, append, &memberships, &self.sizes);
         self.act(now_us, Some(slot));
     }
 

@@ -45,7 +45,7 @@ impl Engine {
         let newest = announced
             .map(|(version, _)| version)
             .fold(own.newest, u16::max);
-        let lacking = (common < newest).then_some((NodeId::from_wide(member), newest));
+        let lacking = (common < newest).then_some((member, newest));
         self.shared.consensus.set_lacking(&self.writer, lacking);
         let in_log = self.version_in_log();
         if let Some(leader) = &mut self.leader {
@@ -89,7 +89,7 @@ impl Engine {
         let Some(refused) = target.members().iter().find(is_refused) else {
             return Ok(());
         };
-        let node = NodeId::from_wide(refused.id);
+        let node = refused.id;
         Err(ChangeError::TooOld { node, version })
     }
 
@@ -99,7 +99,7 @@ impl Engine {
     }
 
     /// `None`: the node is not connected.
-    fn announced_version(&self, id: u64) -> Option<u16> {
+    fn announced_version(&self, id: NodeId) -> Option<u16> {
         if id == self.life_cycle.own().id {
             return Some(self.shared.apply.versions.announced);
         }

@@ -10,11 +10,12 @@ use storage::{Member, Membership};
 use crate::flow::links::writers::NetworkWriter;
 use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::Seat;
+use crate::types::NodeId;
 use crate::wire::level::Level;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Announced {
-    peer: u64,
+    peer: NodeId,
     /// `None`: the peer has connected only before this node started. Below `Level::OLDEST`: the
     /// peer was refused.
     level: Option<Level>,
@@ -28,10 +29,13 @@ pub(crate) struct PeerLevels(RwLock<Vec<Announced>>);
 
 impl PeerLevels {
     /// `known`: the peers on disk, each with the incarnation of its directory.
-    pub(crate) fn new(known: &[(u64, u64)]) -> Self {
+    pub(crate) fn new(known: &[(NodeId, u64)]) -> Self {
         let unheard = known.iter().map(|&(peer, _)| Announced {
             peer,
-            ..Announced::default()
+            level: None,
+            address: 0,
+            command_version: 0,
+            connection: 0,
         });
         Self(RwLock::new(unheard.collect()))
     }
@@ -40,7 +44,7 @@ impl PeerLevels {
     pub(crate) fn set(
         &self,
         _: &NetworkWriter,
-        peer: u64,
+        peer: NodeId,
         level: Level,
         address: u32,
         command_version: u16,
@@ -59,30 +63,30 @@ impl PeerLevels {
     }
 
     /// Forgets the peers that admission has forgotten.
-    pub(crate) fn retain(&self, _: &NetworkWriter, keeps: impl Fn(u64) -> bool) {
+    pub(crate) fn retain(&self, _: &NetworkWriter, keeps: impl Fn(NodeId) -> bool) {
         let mut levels = self.0.write();
         levels.retain(|known| keeps(known.peer));
     }
 
     /// Whether the peer has connected, and is not forgotten. Other stages use the answer to prune
     /// their tables.
-    pub(crate) fn remembers(&self, peer: u64) -> bool {
+    pub(crate) fn remembers(&self, peer: NodeId) -> bool {
         self.read().iter().any(|known| known.peer == peer)
     }
 
     /// The peers that this node [`remembers`](Self::remembers).
-    pub(crate) fn peers(&self) -> Vec<u64> {
+    pub(crate) fn peers(&self) -> Vec<NodeId> {
         self.read().iter().map(|known| known.peer).collect()
     }
 
     /// Whether the peer has connected since this node started, and was not refused for its level.
     /// The connection may have ended.
-    pub(crate) fn has_connected(&self, peer: u64) -> bool {
+    pub(crate) fn has_connected(&self, peer: NodeId) -> bool {
         announced(&self.read(), peer) >= Some(Level::OLDEST)
     }
 
     /// The checksum of the address that the peer last announced, or 0.
-    pub(crate) fn address_of(&self, peer: u64) -> u32 {
+    pub(crate) fn address_of(&self, peer: NodeId) -> u32 {
         let levels = self.read();
         levels
             .iter()
@@ -91,14 +95,14 @@ impl PeerLevels {
     }
 
     /// The version of the commands that the peer last announced, or 0.
-    pub(crate) fn command_version_of(&self, peer: u64) -> u16 {
+    pub(crate) fn command_version_of(&self, peer: NodeId) -> u16 {
         let levels = self.read();
         let found = levels.iter().find(|known| known.peer == peer);
         found.map_or(0, |known| known.command_version)
     }
 
     /// A number that changes with each connection of the peer.
-    pub(crate) fn connection_of(&self, peer: u64) -> u32 {
+    pub(crate) fn connection_of(&self, peer: NodeId) -> u32 {
         connection_of(&self.read(), peer)
     }
 
@@ -117,7 +121,7 @@ impl PeerLevels {
 
     /// The highest level that all of these members read, learners included. `None`: a member has
     /// announced no level since this node started. `own`: this node.
-    pub(crate) fn common(&self, members: &Membership, own: u64) -> Option<Level> {
+    pub(crate) fn common(&self, members: &Membership, own: NodeId) -> Option<Level> {
         let levels = self.read();
         let mut others = members.members().iter().filter(|member| member.id != own);
         others.try_fold(Level::OWN, |common, member| {
@@ -141,12 +145,12 @@ impl PeerLevels {
     }
 }
 
-fn announced(levels: &[Announced], peer: u64) -> Option<Level> {
+fn announced(levels: &[Announced], peer: NodeId) -> Option<Level> {
     let found = levels.iter().find(|known| known.peer == peer);
     found?.level
 }
 
-fn connection_of(levels: &[Announced], peer: u64) -> u32 {
+fn connection_of(levels: &[Announced], peer: NodeId) -> u32 {
     let found = levels.iter().find(|known| known.peer == peer);
     found.map_or(0, |known| known.connection)
 }
@@ -159,28 +163,46 @@ mod tests {
 
     #[test]
     fn a_level_is_common_when_every_member_has_announced_it() {
-        let members = (1..=3).map(|id| Member::voter(id, ""));
+        let members = (1..=3).map(|id| Member::voter(NodeId(id), ""));
         let members = Membership::new(7, 0, members.collect()).expect("three members");
         let levels = PeerLevels::default();
-        levels.set(&NetworkWriter::default(), 2, Level::from_bits(9), 0, 0);
-        assert_eq!(levels.common(&members, 1), None, "3 is unknown");
+        levels.set(
+            &NetworkWriter::default(),
+            NodeId(2),
+            Level::from_bits(9),
+            0,
+            0,
+        );
+        assert_eq!(levels.common(&members, NodeId(1)), None, "3 is unknown");
         assert_eq!(levels.lowest(&members), Level::OWN);
         let old = Level::from_bits(6);
-        levels.set(&NetworkWriter::default(), 3, old, 0, 0);
+        levels.set(&NetworkWriter::default(), NodeId(3), old, 0, 0);
         assert_eq!(levels.lowest(&members), old);
-        assert_eq!(levels.common(&members, 1), Some(old));
-        levels.set(&NetworkWriter::default(), 3, Level::from_bits(9), 0, 0);
-        levels.set(&NetworkWriter::default(), 4, old, 0, 0); // No member.
-        assert_eq!(levels.common(&members, 1), Some(Level::OWN));
+        assert_eq!(levels.common(&members, NodeId(1)), Some(old));
+        levels.set(
+            &NetworkWriter::default(),
+            NodeId(3),
+            Level::from_bits(9),
+            0,
+            0,
+        );
+        levels.set(&NetworkWriter::default(), NodeId(4), old, 0, 0); // No member.
+        assert_eq!(levels.common(&members, NodeId(1)), Some(Level::OWN));
         assert_eq!(levels.lowest(&members), Level::OWN);
     }
 
     #[test]
     fn a_peer_that_is_only_on_disk_or_was_refused_has_not_connected() {
-        let levels = PeerLevels::new(&[(2, 20)]);
-        levels.set(&NetworkWriter::default(), 3, Level::from_bits(6), 0, 0);
-        levels.set(&NetworkWriter::default(), 4, Level::OLDEST, 0, 0);
-        let have_connected = [2, 3, 4, 5].map(|peer| levels.has_connected(peer));
+        let levels = PeerLevels::new(&[(NodeId(2), 20)]);
+        levels.set(
+            &NetworkWriter::default(),
+            NodeId(3),
+            Level::from_bits(6),
+            0,
+            0,
+        );
+        levels.set(&NetworkWriter::default(), NodeId(4), Level::OLDEST, 0, 0);
+        let have_connected = [2, 3, 4, 5].map(|peer| levels.has_connected(NodeId(peer)));
         assert_eq!(have_connected, [false, false, true, false]);
     }
 }

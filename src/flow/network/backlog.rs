@@ -20,6 +20,7 @@ use crate::config::group::GroupConfig;
 use crate::flow::links::rings::trim::Trim;
 use crate::flow::links::rings::{InBulk, InBulkMessage, InSmall, PeerEvent, RecordSummary};
 use crate::lazy_deque::LazyDeque;
+use crate::types::NodeId;
 
 /// The most small messages and changes that wait.
 const MAX_SMALL: usize = 4096;
@@ -62,7 +63,7 @@ impl Backlog {
     }
 
     /// Passes a small message on, now or later.
-    pub(super) fn small(&mut self, from: u64, event: PeerEvent, ack_metadata: &[u8]) {
+    pub(super) fn small(&mut self, from: NodeId, event: PeerEvent, ack_metadata: &[u8]) {
         let fill = |slot: &mut InSmall| {
             slot.from = from;
             slot.event = event;
@@ -123,7 +124,7 @@ impl Backlog {
     /// entries of an append.
     pub(super) fn bulk(
         &mut self,
-        from: u64,
+        from: NodeId,
         message: InBulkMessage,
         body: &[u8],
         records: &mut RecordSummary,
@@ -207,7 +208,7 @@ impl Backlog {
             if !self.waiting_bulk.is_empty() || !has_room {
                 break;
             }
-            self.bulk(0, InBulkMessage::Nothing, &[], records);
+            self.bulk(NodeId::NONE, InBulkMessage::Nothing, &[], records);
         }
         !was_trimming && count > 0
     }
@@ -252,11 +253,11 @@ mod tests {
     fn messages_without_room_wait_in_order() {
         let (mut backlog, mut small, mut bulk) = start(10_000);
         for round in 0..5 {
-            backlog.small(2, heartbeat(round), &[]);
+            backlog.small(NodeId(2), heartbeat(round), &[]);
         }
         small.drain(1, |_| ());
         assert!(backlog.can_advance());
-        backlog.small(2, heartbeat(5), &[]);
+        backlog.small(NodeId(2), heartbeat(5), &[]);
         let expected: Vec<_> = (1..6).map(Some).collect();
         assert_eq!(rounds(&mut backlog, &mut small), expected);
 
@@ -264,7 +265,12 @@ mod tests {
             let body = vec![len; len.into()];
             assert!(backlog.has_room(body.len()));
             let records = &mut RecordSummary::default();
-            backlog.bulk(2, InBulkMessage::Refused { limit: 0 }, &body, records);
+            backlog.bulk(
+                NodeId(2),
+                InBulkMessage::Refused { limit: 0 },
+                &body,
+                records,
+            );
         }
         let mut lens = Vec::new();
         while bulk.drain(2, |slot| lens.push(slot.body.len())) + backlog.advance() > 0 {}
@@ -278,13 +284,18 @@ mod tests {
         let mut sent = 0;
         while backlog.has_room(1000) {
             let records = &mut RecordSummary::default();
-            backlog.bulk(2, InBulkMessage::Refused { limit: 0 }, &[0; 1000], records);
+            backlog.bulk(
+                NodeId(2),
+                InBulkMessage::Refused { limit: 0 },
+                &[0; 1000],
+                records,
+            );
             sent += 1;
         }
         assert_eq!(sent, 2 + 7, "two in the ring");
 
         backlog.small(
-            2,
+            NodeId(2),
             PeerEvent::Up {
                 incarnation: 20,
                 has_joined: false,
@@ -292,11 +303,11 @@ mod tests {
             },
             &[],
         );
-        backlog.small(2, heartbeat(0), &[]);
-        backlog.small(2, PeerEvent::Down, &[]);
+        backlog.small(NodeId(2), heartbeat(0), &[]);
+        backlog.small(NodeId(2), PeerEvent::Down, &[]);
         let last = 2 * MAX_SMALL as u64;
         for round in 1..=last {
-            backlog.small(2, heartbeat(round), &[]);
+            backlog.small(NodeId(2), heartbeat(round), &[]);
         }
         let rounds = rounds(&mut backlog, &mut small);
         assert_eq!(rounds[..3], [None, Some(0), None], "no change is lost");
@@ -323,20 +334,23 @@ mod tests {
         let once = [(3, PeerEvent::Down), (1, PeerEvent::Reset), (4, up(7))];
         let (mut backlog, _small, _bulk) = start(10_000);
         for (from, event) in [(2, heartbeat(0)); 2].into_iter().chain(once) {
-            backlog.small(from, event, &[]);
+            backlog.small(NodeId(from), event, &[]);
         }
         for round in (0..MAX_SMALL as u64 / 2).rev() {
-            backlog.small(2, heartbeat(round), &[]);
+            backlog.small(NodeId(2), heartbeat(round), &[]);
             for (from, event) in reconnection(round) {
-                backlog.small(from, event, &[]);
+                backlog.small(NodeId(from), event, &[]);
                 assert!(backlog.waiting_small.len() <= MAX_SMALL);
             }
         }
         // The last reconnection has to outlast a full backlog too.
         for _ in 0..MAX_SMALL {
-            backlog.small(5, PeerEvent::MemberStatus, &[]);
+            backlog.small(NodeId(5), PeerEvent::MemberStatus, &[]);
         }
-        let others = backlog.waiting_small.iter().filter(|slot| slot.from != 5);
+        let others = backlog
+            .waiting_small
+            .iter()
+            .filter(|slot| slot.from != NodeId(5));
         let kept: Vec<_> = others.map(|slot| (slot.from, slot.event)).collect();
         let expected = [&once[..], &reconnection(0)].concat();
         assert_eq!(format!("{kept:?}"), format!("{expected:?}"));

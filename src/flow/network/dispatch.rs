@@ -5,6 +5,7 @@ use crate::flow::links::rings::PeerEvent;
 use crate::flow::network::Network;
 use crate::flow::network::link::LinkEvent;
 use crate::raft::{Append, Message};
+use crate::types::NodeId;
 use crate::wire::entry_mark::MarkMessage;
 use crate::wire::member_status::{MEMBER_STATUS, MemberStatus};
 use crate::wire::{self, Frame};
@@ -33,7 +34,7 @@ impl Network {
                 self.report_link(peer, PeerEvent::Sending { frame });
             }
             LinkEvent::Congested { peer } => self.report_link(peer, PeerEvent::Congested),
-            LinkEvent::SlowHosts => self.inbound.report(0, PeerEvent::SlowHosts),
+            LinkEvent::SlowHosts => self.inbound.report(NodeId::NONE, PeerEvent::SlowHosts),
             // Nodes that come and go, for admission.
             LinkEvent::Group(event) => {
                 self.with_admission(|it, tools| it.on_group_event(tools, event));
@@ -59,7 +60,7 @@ impl Network {
         }
     }
 
-    fn on_frame(&mut self, peer: u64, kind: u8, head: &[u8], body: &[u8]) {
+    fn on_frame(&mut self, peer: NodeId, kind: u8, head: &[u8], body: &[u8]) {
         let (shared, writer) = (&self.shared, &self.writer);
         match wire::decode(kind, head) {
             // A command's path.
@@ -87,13 +88,13 @@ impl Network {
                 let is_ready = |index| shared.is_ready_to_lead(index);
                 shared.readiness.receive(peer, message, is_ready);
             }
-            Ok(Frame::MemberMessage) => shared.messages.push(peer as u32, body),
+            Ok(Frame::MemberMessage) => shared.messages.push(peer, body),
             Err(error) => self.inbound.reject(peer, &error),
         }
     }
 
     #[inline]
-    fn on_append(&mut self, leader: u64, append: Append, body: &[u8]) {
+    fn on_append(&mut self, leader: NodeId, append: Append, body: &[u8]) {
         let log = self.outbound.reader();
         if self.admission.is_tentative()
             && !self
@@ -107,7 +108,7 @@ impl Network {
     }
 
     #[cold]
-    fn on_entry_mark(&mut self, peer: u64, message: MarkMessage) {
+    fn on_entry_mark(&mut self, peer: NodeId, message: MarkMessage) {
         let (shared, log) = (&self.shared, self.outbound.reader());
         if let Some(index) = self
             .comparisons
@@ -118,7 +119,7 @@ impl Network {
     }
 
     #[cold]
-    fn on_member_status(&mut self, peer: u64, head: &[u8]) {
+    fn on_member_status(&mut self, peer: NodeId, head: &[u8]) {
         match MemberStatus::decode(head) {
             Ok(theirs) => self.with_admission(|it, tools| it.on_member_status(tools, peer, theirs)),
             Err(error) => self.inbound.reject(peer, &error),
@@ -126,7 +127,7 @@ impl Network {
     }
 
     /// Tells the consensus stage the state of the link to a peer that counts.
-    fn report_link(&mut self, peer: u64, event: PeerEvent) {
+    fn report_link(&mut self, peer: NodeId, event: PeerEvent) {
         if self.admission.is_up(peer) {
             self.inbound.report(peer, event);
         }

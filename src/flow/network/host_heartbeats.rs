@@ -41,7 +41,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::{Id, Lags, MAX_LAG_TIMEOUTS, is_much_slower};
+use crate::raft::{Lags, MAX_LAG_TIMEOUTS, is_much_slower};
+use crate::types::NodeId;
 use crate::util::counts::Counts;
 use crate::wire::host_heartbeat::HostHeartbeat;
 
@@ -105,7 +106,7 @@ pub(crate) struct HostHeartbeats {
     /// The time above the threshold, less the time below it.
     slow_us: u64,
     is_slow: bool,
-    peers: BTreeMap<u64, Peer>,
+    peers: BTreeMap<NodeId, Peer>,
 }
 
 impl HostHeartbeats {
@@ -132,16 +133,16 @@ impl HostHeartbeats {
         }
     }
 
-    pub(crate) fn connected(&mut self, peer: u64) {
+    pub(crate) fn connected(&mut self, peer: NodeId) {
         self.is_timed &= self.deadline_us() < u64::MAX;
         self.peers.insert(peer, Peer::default());
     }
 
-    pub(crate) fn disconnected(&mut self, peer: u64) {
+    pub(crate) fn disconnected(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
     }
 
-    pub(crate) fn received(&mut self, peer: u64, last: HostHeartbeat) {
+    pub(crate) fn received(&mut self, peer: NodeId, last: HostHeartbeat) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             *peer = Peer {
                 last,
@@ -231,17 +232,17 @@ impl HostHeartbeats {
         self.is_slow = self.slow_us == limit_us || self.is_slow && self.slow_us > 0;
     }
 
-    fn alive(&self) -> impl Iterator<Item = (u64, &Peer)> + Clone {
+    fn alive(&self) -> impl Iterator<Item = (NodeId, &Peer)> + Clone {
         let peers = self.peers.iter().map(|(&id, peer)| (id, peer));
         peers.filter(|(_, it)| it.silent_us < it.silence_limit_us(self.interval_us))
     }
 
     /// The lags of this host, `own`, and of the peers that are not silent; `None` if all are zero,
     /// and no host is slow.
-    pub(crate) fn lags(&self, own: Id) -> Option<Lags> {
-        let peers = self.alive().map(|(id, peer)| (Id(id), peer.last.lag_us));
+    pub(crate) fn lags(&self, own: NodeId) -> Option<Lags> {
+        let peers = self.alive().map(|(id, peer)| (id, peer.last.lag_us));
         let slow = self.peers.iter().filter(|(_, peer)| peer.last.is_slow);
-        let slow = slow.map(|(id, _)| Id(*id));
+        let slow = slow.map(|(id, _)| *id);
         let slow = Vec::from_iter(slow.chain(self.is_slow.then_some(own)));
         let own_us = self.notable(self.lag_us);
         let has_lag = own_us > 0 || peers.clone().any(|(_, lag_us)| lag_us > 0);
@@ -252,13 +253,13 @@ impl HostHeartbeats {
         })
     }
 
-    pub(crate) fn peers(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.keys().copied()
     }
 
     /// The peers from which a single frame has been arriving for the whole last interval. Their
     /// heartbeats wait behind that frame, so these peers are not silent.
-    pub(crate) fn sending(&mut self, received: impl Fn(u64) -> (u64, usize)) -> Vec<u64> {
+    pub(crate) fn sending(&mut self, received: impl Fn(NodeId) -> (u64, usize)) -> Vec<NodeId> {
         let mut sending = Vec::new();
         for (&id, peer) in &mut self.peers {
             let (frames, bytes) = received(id);
@@ -273,7 +274,7 @@ impl HostHeartbeats {
 
     /// A silent peer, and the length of its silence. The peer is reported again after the same
     /// time, because a group may have quiesced meanwhile.
-    pub(crate) fn take_silent(&mut self) -> Option<(u64, u64)> {
+    pub(crate) fn take_silent(&mut self) -> Option<(NodeId, u64)> {
         let own_us = self.interval_us;
         self.peers.iter_mut().find_map(|(&id, peer)| {
             let limit_us = peer.silence_limit_us(own_us);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     /// Runs a host for some intervals. Returns the silences that it has reported.
-    fn run(host: &mut HostHeartbeats, now_us: &mut u64, intervals: u64) -> Vec<(u64, u64)> {
+    fn run(host: &mut HostHeartbeats, now_us: &mut u64, intervals: u64) -> Vec<(NodeId, u64)> {
         let mut silent = Vec::new();
         for _ in 0..intervals {
             *now_us = host.deadline_us().max(*now_us);
@@ -314,24 +315,24 @@ mod tests {
         let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
         host.open(1, 1_000);
         assert_eq!(host.deadline_us(), u64::MAX, "nobody is connected");
-        host.connected(2);
-        host.connected(3);
+        host.connected(NodeId(2));
+        host.connected(NodeId(3));
         for _ in 0..10 {
-            host.received(2, heartbeat(200, 0));
-            host.received(3, heartbeat(200, 0));
+            host.received(NodeId(2), heartbeat(200, 0));
+            host.received(NodeId(3), heartbeat(200, 0));
             assert_eq!(run(&mut host, &mut now_us, 1), []);
         }
         for _ in 0..2 {
-            host.received(2, heartbeat(200, 0));
+            host.received(NodeId(2), heartbeat(200, 0));
             assert_eq!(run(&mut host, &mut now_us, 1), []);
         }
-        host.received(2, heartbeat(200, 0));
-        assert_eq!(run(&mut host, &mut now_us, 1), [(3, 800)]);
-        host.received(2, heartbeat(200, 0));
+        host.received(NodeId(2), heartbeat(200, 0));
+        assert_eq!(run(&mut host, &mut now_us, 1), [(NodeId(3), 800)]);
+        host.received(NodeId(2), heartbeat(200, 0));
         let silent = run(&mut host, &mut now_us, 4);
-        assert_eq!(silent, [(2, 800), (3, 1_600)]);
-        host.disconnected(3);
-        host.received(2, heartbeat(200, 0));
+        assert_eq!(silent, [(NodeId(2), 800), (NodeId(3), 1_600)]);
+        host.disconnected(NodeId(3));
+        host.received(NodeId(2), heartbeat(200, 0));
         assert_eq!(run(&mut host, &mut now_us, 3), []);
     }
 
@@ -339,7 +340,7 @@ mod tests {
     fn a_suspended_host_takes_nobody_for_silent() {
         let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
         host.open(1, 1_000);
-        host.connected(2);
+        host.connected(NodeId(2));
         assert_eq!(run(&mut host, &mut now_us, 1), []);
         now_us += 1_000_000;
         assert_eq!(run(&mut host, &mut now_us, 1), []);
@@ -350,14 +351,14 @@ mod tests {
         let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
         host.open(1, 10_000);
         host.open(2, 1_000);
-        host.connected(2);
-        host.received(2, heartbeat(2_000, 0));
+        host.connected(NodeId(2));
+        host.received(NodeId(2), heartbeat(2_000, 0));
         assert_eq!(run(&mut host, &mut now_us, 39), []);
-        assert_eq!(run(&mut host, &mut now_us, 1), [(2, 8_000)]);
+        assert_eq!(run(&mut host, &mut now_us, 1), [(NodeId(2), 8_000)]);
         host.close(2);
-        host.received(2, heartbeat(2_000, 0));
+        host.received(NodeId(2), heartbeat(2_000, 0));
         assert_eq!(run(&mut host, &mut now_us, 3), []);
-        assert_eq!(run(&mut host, &mut now_us, 1), [(2, 8_000)]);
+        assert_eq!(run(&mut host, &mut now_us, 1), [(NodeId(2), 8_000)]);
         host.close(1);
         assert_eq!(host.deadline_us(), u64::MAX);
     }
@@ -366,14 +367,14 @@ mod tests {
     fn a_lag_rises_by_steps_is_bounded_and_decays() {
         let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
         host.open(1, 1_000);
-        host.connected(2);
+        host.connected(NodeId(2));
         let mut measure = |lag_us, intervals| {
             for _ in 0..intervals {
                 host.note_lag(lag_us);
                 host.note_lag(0);
                 run(&mut host, &mut now_us, 1);
             }
-            host.lags(Id(1)).map(|lags| lags.own_us)
+            host.lags(NodeId(1)).map(|lags| lags.own_us)
         };
         assert_eq!(measure(99, 5), None);
         assert_eq!(measure(500, 1), Some(500));
@@ -387,19 +388,19 @@ mod tests {
     fn the_lag_of_a_peer_ends_with_its_silence_or_its_connection() {
         let (mut host, mut now_us) = (HostHeartbeats::default(), 0);
         host.open(1, 1_000);
-        host.connected(2);
-        host.received(2, heartbeat(200, u64::MAX));
+        host.connected(NodeId(2));
+        host.received(NodeId(2), heartbeat(200, u64::MAX));
         assert_eq!(run(&mut host, &mut now_us, 7), []);
         assert_eq!(
-            host.lags(Id(1)).expect("it lags").peers,
-            [(Id(2), u64::MAX)]
+            host.lags(NodeId(1)).expect("it lags").peers,
+            [(NodeId(2), u64::MAX)]
         );
-        assert_eq!(run(&mut host, &mut now_us, 1), [(2, 1_600)]);
-        assert_eq!(host.lags(Id(1)), None);
-        host.received(2, heartbeat(200, 500));
-        assert!(host.lags(Id(1)).is_some());
-        host.connected(2);
-        assert_eq!(host.lags(Id(1)), None);
+        assert_eq!(run(&mut host, &mut now_us, 1), [(NodeId(2), 1_600)]);
+        assert_eq!(host.lags(NodeId(1)), None);
+        host.received(NodeId(2), heartbeat(200, 500));
+        assert!(host.lags(NodeId(1)).is_some());
+        host.connected(NodeId(2));
+        assert_eq!(host.lags(NodeId(1)), None);
     }
 
     /// The intervals until the verdict is `is_slow`, while this host's groups wait so long.
@@ -414,8 +415,8 @@ mod tests {
         let mut host = HostHeartbeats::default();
         (1..=groups).for_each(|group| host.open(group, 1_000));
         for (peer, &lag_us) in (2..).zip(lags_us) {
-            host.connected(peer);
-            host.received(peer, heartbeat(200, lag_us));
+            host.connected(NodeId(peer));
+            host.received(NodeId(peer), heartbeat(200, lag_us));
         }
         host
     }
@@ -441,9 +442,9 @@ mod tests {
         for has_peer in [true, false] {
             let mut host = host_beside(2, &[0]);
             assert!(until_verdict(&mut host, u64::MAX, true).is_some());
-            assert_eq!(host.lags(Id(1)).expect("it is slow").slow, [Id(1)]);
+            assert_eq!(host.lags(NodeId(1)).expect("it is slow").slow, [NodeId(1)]);
             if !has_peer {
-                host.disconnected(2);
+                host.disconnected(NodeId(2));
             }
             assert_eq!(until_verdict(&mut host, 0, false), Some(20));
         }
@@ -455,8 +456,8 @@ mod tests {
         let wait_at =
             |host: &mut HostHeartbeats, now_us| host.next(now_us, || 0).expect("it is due").wait_us;
         assert_eq!(wait_at(&mut host, 5_000), 0);
-        host.disconnected(2);
-        host.connected(2);
+        host.disconnected(NodeId(2));
+        host.connected(NodeId(2));
         assert_eq!(wait_at(&mut host, 9_000), 0);
         assert_eq!(wait_at(&mut host, 9_900), 700);
     }

@@ -8,11 +8,12 @@ use storage::Membership;
 
 use crate::flow::network::body::Body;
 use crate::life_cycle::admission::interface::{GroupEvent, StatusLink, StatusSender};
+use crate::types::NodeId;
 use crate::wire::presence::Announcement;
 
 /// An outgoing frame.
 pub(crate) struct Outgoing<'a> {
-    pub(crate) to: u64,
+    pub(crate) to: NodeId,
     pub(crate) group: u32,
     pub(crate) lane: Lane,
     pub(crate) kind: u8,
@@ -26,26 +27,26 @@ pub(crate) enum LinkEvent<'a> {
     Group(GroupEvent),
     /// One process refuses the other's connection.
     Refused {
-        peer: u64,
+        peer: NodeId,
         by_peer: bool,
         refusal: Refusal,
     },
     /// This process has refused a second one with the id of a connected peer.
     Namesake {
-        peer: u64,
+        peer: NodeId,
         refusal: Refusal,
     },
     /// A node has dialed this one in place of another.
     Misdial {
-        peer: u64,
+        peer: NodeId,
         refusal: Refusal,
     },
     /// The peer's host has connected, whether or not it has the group open.
     Connected {
-        peer: u64,
+        peer: NodeId,
     },
     Disconnected {
-        peer: u64,
+        peer: NodeId,
     },
     /// A node of another cluster has shown its member status.
     Foreign {
@@ -54,23 +55,23 @@ pub(crate) enum LinkEvent<'a> {
     },
     /// The peer's host is connected, and has not shown for `silent_us` that it runs its groups.
     Silent {
-        peer: u64,
+        peer: NodeId,
         silent_us: u64,
     },
     /// A long frame of the peer's host is still arriving. `frame` tells it from the others.
     Sending {
-        peer: u64,
+        peer: NodeId,
         frame: u64,
     },
     /// Frames have waited for the link to the peer for a while.
     Congested {
-        peer: u64,
+        peer: NodeId,
     },
     /// A host has become slow, or has recovered.
     SlowHosts,
     /// A frame of a peer that is up, or the member status of any connected one.
     Frame {
-        peer: u64,
+        peer: NodeId,
         kind: u8,
         head: &'a [u8],
         body: &'a [u8],
@@ -81,9 +82,9 @@ pub(crate) enum LinkEvent<'a> {
 pub(crate) trait Lanes {
     fn push(&mut self, frame: Outgoing<'_>) -> Result<(), SendError>;
     /// The bytes in the bulk lane to a peer; `usize::MAX` if it takes no further frame.
-    fn bulk_bytes(&self, to: u64) -> usize;
+    fn bulk_bytes(&self, to: NodeId) -> usize;
     /// The number of frames that have come from a peer, and the bytes of the next one so far.
-    fn received(&self, from: u64) -> (u64, usize);
+    fn received(&self, from: NodeId) -> (u64, usize);
 }
 
 /// Takes the frames of a group.
@@ -92,7 +93,7 @@ pub(crate) trait Link: StatusLink {
     /// the frame's.
     fn send(&mut self, frame: Outgoing<'_>) -> Result<(), SendError>;
     /// Queues a small frame without a body, which may get lost.
-    fn offer(&mut self, group: u32, to: u64, kind: u8, head: &[u8]) {
+    fn offer(&mut self, group: u32, to: NodeId, kind: u8, head: &[u8]) {
         let _ = self.send(Outgoing {
             to,
             group,

@@ -46,6 +46,7 @@ use crate::flow::network::send::Outbound;
 use crate::life_cycle::admission::Admission;
 use crate::life_cycle::admission::interface::{Identity, Tools};
 use crate::life_cycle::rules::{History, Place};
+use crate::types::NodeId;
 use crate::util::clock::micros;
 use crate::wire::level::Level;
 use crate::wire::presence::{Announcement, GroupRefusal, service_number, with_generation};
@@ -155,7 +156,7 @@ impl Network {
 
     /// Whether a node has shown two secrets that only members know: the random half of this group's
     /// history, and a recorded directory. That is the node's own, or this one as its `password`.
-    pub(crate) fn knows(&self, peer: u64, theirs: &Announcement, password: u64) -> bool {
+    pub(crate) fn knows(&self, peer: NodeId, theirs: &Announcement, password: u64) -> bool {
         let (ours, history) = (self.admission.identity().history, theirs.history);
         ours.number >> 32 == history.number >> 32
             && (password == self.announcement.incarnation
@@ -165,7 +166,7 @@ impl Network {
     }
 
     /// A peer that the group refuses since the last event, and why.
-    pub(crate) fn take_refused(&mut self) -> Option<(u64, GroupRefusal)> {
+    pub(crate) fn take_refused(&mut self) -> Option<(NodeId, GroupRefusal)> {
         self.admission.take_refused()
     }
 

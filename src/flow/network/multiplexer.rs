@@ -17,7 +17,7 @@ use crate::flow::network::outbox::{LANE_BYTES, Outbox};
 use crate::flow::network::pieces::Assembler;
 use crate::flow::network::presence::Presence;
 use crate::life_cycle::admission::interface::{GroupEvent, StatusSender};
-use crate::raft::Id;
+use crate::types::NodeId;
 use crate::wire::host_heartbeat::{self, HOST_HEARTBEAT, HostHeartbeat};
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::piece::PIECE;
@@ -40,16 +40,16 @@ pub(crate) struct Multiplexer {
     heartbeats: HostHeartbeats,
     lags: Arc<PublishedLags>,
     /// Member statuses that wait for room in a lane, by peer and group.
-    statuses: BTreeMap<u64, BTreeMap<u32, Vec<u8>>>,
+    statuses: BTreeMap<NodeId, BTreeMap<u32, Vec<u8>>>,
     /// The outbox of each peer whose link has been full.
-    outboxes: BTreeMap<u64, Outbox>,
+    outboxes: BTreeMap<NodeId, Outbox>,
     /// The assembler of each peer whose frames arrive slowly.
-    assemblers: BTreeMap<u64, Assembler>,
+    assemblers: BTreeMap<NodeId, Assembler>,
     max_frame_bytes: usize,
 }
 
 impl Multiplexer {
-    pub(crate) fn new(node: u32, max_frame_bytes: usize) -> Self {
+    pub(crate) fn new(node: NodeId, max_frame_bytes: usize) -> Self {
         Self {
             presence: Presence::new(node),
             heartbeats: HostHeartbeats::default(),
@@ -100,7 +100,7 @@ impl Multiplexer {
 
     /// Whether a frame of the group may pass to and from the peer. A member status also passes
     /// between members that refuse each other.
-    fn passes(&self, peer: u64, group: u32, kind: u8) -> bool {
+    fn passes(&self, peer: NodeId, group: u32, kind: u8) -> bool {
         self.presence.is_up(peer, group)
             || kind == MEMBER_STATUS && self.presence.exchanges_statuses(peer, group)
     }
@@ -142,7 +142,7 @@ impl Multiplexer {
     }
 
     /// Queues a group's member status for [`Multiplexer::announce`], replacing any queued status.
-    pub(crate) fn queue_member_status(&mut self, peer: u64, group: u32, head: &[u8]) {
+    pub(crate) fn queue_member_status(&mut self, peer: NodeId, group: u32, head: &[u8]) {
         if self.passes(peer, group, MEMBER_STATUS) {
             let statuses = self.statuses.entry(peer).or_default();
             statuses.insert(group, head.to_vec());
@@ -150,7 +150,7 @@ impl Multiplexer {
     }
 
     /// Whether a connected peer has announced this history of a group.
-    pub(crate) fn has_announced(&self, peer: u64, group: u32, history: u64) -> bool {
+    pub(crate) fn has_announced(&self, peer: NodeId, group: u32, history: u64) -> bool {
         history != 0 && self.presence.history_of(peer, group) == history
     }
 
@@ -167,7 +167,7 @@ impl Multiplexer {
     }
 
     /// A node was refused because it dialed this node in place of another.
-    pub(crate) fn misdial(peer: u64, refusal: net::Refusal, groups: &mut impl OpenGroups) {
+    pub(crate) fn misdial(peer: NodeId, refusal: net::Refusal, groups: &mut impl OpenGroups) {
         for group in groups.ids() {
             note(groups, group, LinkEvent::Misdial { peer, refusal });
         }
@@ -198,8 +198,8 @@ impl Multiplexer {
                 self.heartbeats.connected(peer);
             }
             Event::Down { peer, reason } => {
-                let node = self.presence.node();
-                tracing::debug!(node, peer, "peer disconnected: {reason}");
+                let node = self.presence.node().0;
+                tracing::debug!(node, peer = peer.0, "peer disconnected: {reason}");
                 self.presence.disconnected(peer);
                 for group in groups.ids() {
                     note(groups, group, LinkEvent::Disconnected { peer });
@@ -252,8 +252,12 @@ impl Multiplexer {
                 if let Err(error) = self.presence.received(peer, kind, head)
                     && self.presence.may_warn(peer)
                 {
-                    let node = self.presence.node();
-                    tracing::warn!(node, peer, "announcement of groups not applied: {error}");
+                    let node = self.presence.node().0;
+                    tracing::warn!(
+                        node,
+                        peer = peer.0,
+                        "announcement of groups not applied: {error}"
+                    );
                 }
             }
             Event::Frame {
@@ -271,7 +275,7 @@ impl Multiplexer {
     #[inline]
     fn pass_on(
         &self,
-        (peer, group, kind): (u64, u32, u8),
+        (peer, group, kind): (NodeId, u32, u8),
         head: &[u8],
         body: &[u8],
         groups: &mut impl OpenGroups,
@@ -286,11 +290,11 @@ impl Multiplexer {
             deliver(groups, group, frame);
         } else {
             // Sent before the peer knew that the group is closed here.
-            let node = self.presence.node();
+            let node = self.presence.node().0;
             tracing::debug!(
                 node,
                 group,
-                peer,
+                peer = peer.0,
                 kind,
                 "frame dropped: its group is not up"
             );
@@ -299,7 +303,7 @@ impl Multiplexer {
 
     fn take_piece(
         &mut self,
-        (peer, group): (u64, u32),
+        (peer, group): (NodeId, u32),
         head: &[u8],
         body: &[u8],
         groups: &mut impl OpenGroups,
@@ -311,11 +315,11 @@ impl Multiplexer {
                 self.pass_on((peer, group, last.kind), last.head, body, groups);
             }
             Err(error) if self.presence.may_warn(peer) => {
-                let (node, max_frame_bytes) = (self.presence.node(), self.max_frame_bytes);
+                let (node, max_frame_bytes) = (self.presence.node().0, self.max_frame_bytes);
                 tracing::warn!(
                     node,
                     group,
-                    peer,
+                    peer = peer.0,
                     max_frame_bytes,
                     "frame in pieces dropped: {error}; give all nodes the same max_message_bytes"
                 );
@@ -324,7 +328,7 @@ impl Multiplexer {
         }
     }
 
-    fn take_heartbeat(&mut self, peer: u64, head: &[u8], groups: &mut impl OpenGroups) {
+    fn take_heartbeat(&mut self, peer: NodeId, head: &[u8], groups: &mut impl OpenGroups) {
         // A peer that sends no valid heartbeat eventually counts as silent.
         if let Ok(heartbeat) = host_heartbeat::decode(head) {
             self.heartbeats.received(peer, heartbeat);
@@ -337,7 +341,7 @@ impl Multiplexer {
     }
 
     fn publish_lags(&self, groups: &mut impl OpenGroups) {
-        let own = Id(self.presence.node().into());
+        let own = self.presence.node();
         let lags = self.heartbeats.lags(own).map(Arc::new);
         if !self.lags.set(lags.as_ref()) {
             return;
@@ -345,7 +349,7 @@ impl Multiplexer {
         let is_slow = |id| lags.as_ref().is_some_and(|it| it.slow.contains(&id));
         for group in groups.ids() {
             let leader = groups.with(group, |network| network.shared.leader());
-            let leader = leader.flatten().map(|node| Id(node.0.into()));
+            let leader = leader.flatten();
             if leader.is_some_and(|id| id == own || is_slow(id)) {
                 deliver(groups, group, LinkEvent::SlowHosts);
             }
@@ -356,7 +360,7 @@ impl Multiplexer {
     /// refused. `send` gets the peer, the group, the kind and the head of a frame for the small
     /// lane, and returns whether the lane had room; if not, the frame is offered again at the next
     /// call.
-    pub(crate) fn announce(&mut self, mut send: impl FnMut(u64, u32, u8, &[u8]) -> bool) {
+    pub(crate) fn announce(&mut self, mut send: impl FnMut(NodeId, u32, u8, &[u8]) -> bool) {
         if !self.statuses.is_empty() {
             self.statuses.retain(|&peer, statuses| {
                 while let Some(first) = statuses.first_entry()
@@ -428,7 +432,7 @@ impl Multiplexer {
         }
         let (host_lag_us, is_slow) = (self.heartbeats.host_lag_us(), heartbeat.is_slow);
         if is_slow != self.lags.is_slow() {
-            let (node, lag_ms) = (self.presence.node(), host_lag_us / 1_000);
+            let (node, lag_ms) = (self.presence.node().0, host_lag_us / 1_000);
             if is_slow {
                 tracing::warn!(
                     node,
@@ -442,8 +446,8 @@ impl Multiplexer {
         self.lags.set_own(host_lag_us, is_slow);
         self.publish_lags(groups);
         while let Some((peer, silent_us)) = self.heartbeats.take_silent() {
-            let node = self.presence.node();
-            tracing::debug!(node, peer, silent_us, "peer silent");
+            let node = self.presence.node().0;
+            tracing::debug!(node, peer = peer.0, silent_us, "peer silent");
             for group in self.presence.groups_up(peer) {
                 deliver(groups, group, LinkEvent::Silent { peer, silent_us });
             }
@@ -514,9 +518,9 @@ mod tests {
     /// A leader that misses the member status of a new directory never gives it a seat.
     #[test]
     fn the_latest_member_status_waits_for_room_in_its_lane() {
-        let (mut multiplexer, mut sent) = (Multiplexer::new(1, 0), Vec::new());
+        let (mut multiplexer, mut sent) = (Multiplexer::new(NodeId(1), 0), Vec::new());
         for head in [b"old", b"new"] {
-            multiplexer.queue_member_status(2, 7, head);
+            multiplexer.queue_member_status(NodeId(2), 7, head);
             multiplexer.announce(|_, _, _, _| false);
         }
         for _ in 0..2 {
@@ -525,6 +529,6 @@ mod tests {
                 true
             });
         }
-        assert_eq!(sent, [(2, 7, MEMBER_STATUS, b"new".to_vec())]);
+        assert_eq!(sent, [(NodeId(2), 7, MEMBER_STATUS, b"new".to_vec())]);
     }
 }

@@ -21,6 +21,7 @@ use crate::flow::network::body::Body;
 use crate::flow::network::link::{Lanes, Outgoing};
 use crate::flow::network::pieces::Splitter;
 use crate::raft::Message;
+use crate::types::NodeId;
 use crate::wire::{self, Head};
 
 /// The bulk lane gets another frame while it holds fewer bytes than this limit, which is enough for
@@ -171,7 +172,7 @@ impl Outbox {
     }
 
     /// Moves frames to the lane while the lane has room. Returns the number of frames moved.
-    pub(super) fn release(&mut self, to: u64, lanes: &mut impl Lanes) -> usize {
+    pub(super) fn release(&mut self, to: NodeId, lanes: &mut impl Lanes) -> usize {
         let mut count = 0;
         while lanes.bulk_bytes(to) < LANE_BYTES {
             if self.splitter.send_piece(to, lanes) {
@@ -305,7 +306,7 @@ mod tests {
             _ => Body::Transfer(Arc::new(bytes)),
         };
         let frame = Outgoing {
-            to: 2,
+            to: NodeId(2),
             group,
             lane: Lane::Bulk,
             kind,
@@ -371,7 +372,7 @@ mod tests {
             let head = [term, 1, 1, 2, 0, 0].map(u64::to_le_bytes).concat();
             let body = Some(Body::Transfer(Arc::default()));
             let append = Outgoing {
-                to: 2,
+                to: NodeId(2),
                 group: 1,
                 lane: Lane::Bulk,
                 kind: DATA,

@@ -11,6 +11,7 @@ use net::Lane;
 
 use crate::flow::network::body::{Body, Pool, Pooled};
 use crate::flow::network::link::{Lanes, Outgoing};
+use crate::types::NodeId;
 use crate::wire::piece::{self, PIECE, Piece};
 use crate::wire::{Head, HeadError};
 
@@ -60,7 +61,7 @@ impl Splitter {
     }
 
     /// Moves the next piece to a lane that has room. Returns whether there was a piece to move.
-    pub(super) fn send_piece(&mut self, to: u64, lanes: &mut impl Lanes) -> bool {
+    pub(super) fn send_piece(&mut self, to: NodeId, lanes: &mut impl Lanes) -> bool {
         let Some(rest) = &mut self.rest else {
             return false;
         };
@@ -171,11 +172,11 @@ mod tests {
             Ok(())
         }
 
-        fn bulk_bytes(&self, _: u64) -> usize {
+        fn bulk_bytes(&self, _: NodeId) -> usize {
             0
         }
 
-        fn received(&self, _: u64) -> (u64, usize) {
+        fn received(&self, _: NodeId) -> (u64, usize) {
             (0, 0)
         }
     }
@@ -200,7 +201,7 @@ mod tests {
             let whole: Arc<Vec<u8>> = Arc::new((0..len).map(|at| (at % 251) as u8).collect());
             splitter.begin(7, 3, Head::copy_of(b"head"), Body::Transfer(whole.clone()));
             let mut sent = Sent::default();
-            while splitter.send_piece(2, &mut sent) {}
+            while splitter.send_piece(NodeId(2), &mut sent) {}
             let added = sent.0.iter().map(|(head, body)| {
                 let last = assembler.add(head, body, len).expect("it is valid");
                 last.map(|piece| (piece.kind, piece.head))

@@ -30,6 +30,7 @@ use std::fmt;
 
 use crate::life_cycle::admission::interface::GroupEvent;
 use crate::life_cycle::rules::Directory;
+use crate::types::NodeId;
 use crate::wire::HeadError;
 use crate::wire::level::Level;
 use crate::wire::presence::{
@@ -62,15 +63,15 @@ impl fmt::Display for PresenceError {
 }
 
 /// The groups that are open here and on each connected peer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Presence {
     /// This node's id, for log lines.
-    node: u32,
+    node: NodeId,
     open: BTreeMap<u32, Opening>,
     /// Groups opened so far.
     openings: u32,
     /// Connected peers by node id.
-    peers: BTreeMap<u64, Peer>,
+    peers: BTreeMap<NodeId, Peer>,
     events: VecDeque<(u32, GroupEvent)>,
 }
 
@@ -105,20 +106,23 @@ struct Group {
 }
 
 impl Presence {
-    pub(crate) fn new(node: u32) -> Self {
+    pub(crate) fn new(node: NodeId) -> Self {
         Self {
             node,
-            ..Self::default()
+            open: BTreeMap::new(),
+            openings: 0,
+            peers: BTreeMap::new(),
+            events: VecDeque::new(),
         }
     }
 
-    pub(crate) fn node(&self) -> u32 {
+    pub(crate) fn node(&self) -> NodeId {
         self.node
     }
 
     /// Whether a warning about the peer may be logged: once per connection, because a broken peer
     /// can send any number of frames.
-    pub(crate) fn may_warn(&mut self, peer: u64) -> bool {
+    pub(crate) fn may_warn(&mut self, peer: NodeId) -> bool {
         let peer = self.peers.get_mut(&peer);
         peer.is_some_and(|peer| !std::mem::replace(&mut peer.was_warned_about, true))
     }
@@ -176,7 +180,7 @@ impl Presence {
     }
 
     /// A peer is connected. Call [`Presence::send`] before sending anything else to the peer.
-    pub(crate) fn connected(&mut self, peer: u64) {
+    pub(crate) fn connected(&mut self, peer: NodeId) {
         self.disconnected(peer);
         let untold = self.open.keys().copied().collect();
         let peer_state = Peer {
@@ -186,11 +190,11 @@ impl Presence {
         self.peers.insert(peer, peer_state);
     }
 
-    pub(crate) fn is_connected(&self, peer: u64) -> bool {
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.peers.contains_key(&peer)
     }
 
-    pub(crate) fn disconnected(&mut self, peer: u64) {
+    pub(crate) fn disconnected(&mut self, peer: NodeId) {
         let groups = self.peers.remove(&peer).unwrap_or_default().groups;
         let up = groups.into_iter().filter(|(_, group)| group.is_up);
         self.events
@@ -201,7 +205,7 @@ impl Presence {
     /// queued events never outnumber the groups in one frame.
     pub(crate) fn received(
         &mut self,
-        peer: u64,
+        peer: NodeId,
         kind: u8,
         head: &[u8],
     ) -> Result<(), PresenceError> {
@@ -244,7 +248,7 @@ impl Presence {
         Ok(())
     }
 
-    fn announced(&mut self, id: u64, rows: Rows<'_>) -> Result<(), PresenceError> {
+    fn announced(&mut self, id: NodeId, rows: Rows<'_>) -> Result<(), PresenceError> {
         let peer = self.peers.get_mut(&id).expect("the caller has found it");
         let mut exceeds_limit = false;
         for theirs in rows.iter() {
@@ -274,10 +278,10 @@ impl Presence {
             peer.has_told = true;
             if let Some(first) = self.lacks(id).next() {
                 let groups = self.lacks(id).count();
-                let node = self.node;
+                let node = self.node.0;
                 tracing::info!(
                     node,
-                    peer = id,
+                    peer = id.0,
                     groups,
                     first,
                     "groups not open on the peer"
@@ -292,7 +296,7 @@ impl Presence {
     }
 
     /// Refuses the peer's member that the group's last `Up` reported. No `Down` follows.
-    pub(crate) fn refuse(&mut self, peer: u64, group: u32, refusal: GroupRefusal) {
+    pub(crate) fn refuse(&mut self, peer: NodeId, group: u32, refusal: GroupRefusal) {
         let Some(state) = self.peers.get_mut(&peer) else {
             return;
         };
@@ -308,7 +312,7 @@ impl Presence {
     /// Sends the pending announcements, withdrawals and refusals. `send` gets the peer, the kind
     /// and the head of a frame for the small lane, and returns whether the lane had room; if not,
     /// the frame is offered again at the next call.
-    pub(crate) fn send(&mut self, mut send: impl FnMut(u64, u8, &[u8]) -> bool) {
+    pub(crate) fn send(&mut self, mut send: impl FnMut(NodeId, u8, &[u8]) -> bool) {
         for (&id, peer) in &mut self.peers {
             peer.send(id, &self.open, &mut self.events, &mut |kind, head| {
                 send(id, kind, head)
@@ -326,7 +330,7 @@ impl Presence {
     }
 
     /// Whether frames of the group may pass to and from the peer.
-    pub(crate) fn is_up(&self, peer: u64, group: u32) -> bool {
+    pub(crate) fn is_up(&self, peer: NodeId, group: u32) -> bool {
         let group = self
             .peers
             .get(&peer)
@@ -335,7 +339,7 @@ impl Presence {
     }
 
     /// The number of the history that the peer has announced for the group, or 0.
-    pub(crate) fn history_of(&self, peer: u64, group: u32) -> u64 {
+    pub(crate) fn history_of(&self, peer: NodeId, group: u32) -> u64 {
         let known = self.peers.get(&peer).and_then(|it| it.groups.get(&group));
         let theirs = known.and_then(Group::theirs);
         theirs.map_or(0, |it| it.announcement.history.number)
@@ -343,7 +347,7 @@ impl Presence {
 
     /// Whether member statuses of the group may pass to and from the peer. The peer's history is
     /// meaningful here only if its member may be of this group's generation.
-    pub(crate) fn exchanges_statuses(&self, peer: u64, group: u32) -> bool {
+    pub(crate) fn exchanges_statuses(&self, peer: NodeId, group: u32) -> bool {
         let peer = self.peers.get(&peer);
         if peer.is_some_and(|peer| peer.is_too_old) {
             return false;
@@ -356,7 +360,7 @@ impl Presence {
     }
 
     /// The groups of which frames may pass to and from the peer.
-    pub(crate) fn groups_up(&self, peer: u64) -> impl Iterator<Item = u32> {
+    pub(crate) fn groups_up(&self, peer: NodeId) -> impl Iterator<Item = u32> {
         let groups = self
             .peers
             .get(&peer)
@@ -367,7 +371,7 @@ impl Presence {
 
     /// The groups that are open here and not on this peer. Empty until the peer has announced all
     /// of its groups.
-    pub(crate) fn lacks(&self, peer: u64) -> impl Iterator<Item = u32> {
+    pub(crate) fn lacks(&self, peer: NodeId) -> impl Iterator<Item = u32> {
         let peer = self.peers.get(&peer).filter(|peer| peer.has_told);
         let has = |peer: &Peer, group| {
             let known = peer.groups.get(group);
@@ -383,7 +387,13 @@ type Events = VecDeque<(u32, GroupEvent)>;
 
 impl Peer {
     /// Refuses the peer's member of a group if it does not match the member that is open here.
-    fn check(&mut self, id: u64, group: u32, open: &BTreeMap<u32, Opening>, events: &mut Events) {
+    fn check(
+        &mut self,
+        id: NodeId,
+        group: u32,
+        open: &BTreeMap<u32, Opening>,
+        events: &mut Events,
+    ) {
         let (Some(ours), Some(known)) = (open.get(&group), self.groups.get_mut(&group)) else {
             return;
         };
@@ -399,7 +409,7 @@ impl Peer {
 
     fn send(
         &mut self,
-        id: u64,
+        id: NodeId,
         open: &BTreeMap<u32, Opening>,
         events: &mut Events,
         send: &mut dyn FnMut(u8, &[u8]) -> bool,
@@ -446,7 +456,7 @@ impl Group {
 
     fn refuse(
         &mut self,
-        peer: u64,
+        peer: NodeId,
         ours: &Opening,
         by_peer: bool,
         refusal: GroupRefusal,
@@ -468,7 +478,7 @@ impl Group {
     }
 
     /// Reports `Up` or `Down` if the group's state has changed.
-    fn update(&mut self, peer: u64, group: u32, events: &mut Events) {
+    fn update(&mut self, peer: NodeId, group: u32, events: &mut Events) {
         let theirs = self
             .theirs()
             .filter(|_| self.is_told && !self.is_refused)

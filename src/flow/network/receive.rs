@@ -19,13 +19,14 @@ use crate::flow::links::shared::intake::weight;
 use crate::flow::network::Outputs;
 use crate::flow::network::backlog::{Backlog, max_waiting_bytes};
 use crate::raft::{Append, MAX_SPANS, Message};
+use crate::types::NodeId;
 use crate::wire::forward;
 use crate::wire::transfer::TransferMessage;
 
 /// Forwarded proposals that are refused: the peer, the term in which it forwarded them, and their
 /// tokens.
 pub(super) struct RefusedForward {
-    pub(super) to: u64,
+    pub(super) to: NodeId,
     pub(super) term: u64,
     pub(super) tokens: Vec<u8>,
     /// The size limit that the proposals exceed; 0 if they were refused for lack of room.
@@ -100,27 +101,27 @@ impl Inbound {
     }
 
     /// Passes an event about a node to the consensus stage.
-    pub(super) fn report(&mut self, node: u64, event: PeerEvent) {
+    pub(super) fn report(&mut self, node: NodeId, event: PeerEvent) {
         self.backlog.small(node, event, &[]);
     }
 
     /// Follows `PeerEvent::Reset` on the bulk ring, so that on both rings all messages of the
     /// former peers precede the reset. `own`: this node.
-    pub(super) fn mark_reset(&mut self, own: u64) {
+    pub(super) fn mark_reset(&mut self, own: NodeId) {
         self.backlog
             .bulk(own, InBulkMessage::Reset, &[], &mut self.records);
     }
 
     /// Takes a vote, a heartbeat, an acknowledgement, or another message of the small ring.
     #[inline]
-    pub(super) fn on_small_message(&mut self, peer: u64, message: Message, ack_metadata: &[u8]) {
+    pub(super) fn on_small_message(&mut self, peer: NodeId, message: Message, ack_metadata: &[u8]) {
         self.backlog
             .small(peer, PeerEvent::Message(message), ack_metadata);
     }
 
     /// Verifies the entries of an append, and passes them on.
     #[inline]
-    pub(super) fn on_append(&mut self, peer: u64, mut append: Append, body: &[u8]) {
+    pub(super) fn on_append(&mut self, peer: NodeId, mut append: Append, body: &[u8]) {
         // A probe must not take room from waiting entries: the leader repeats a dropped probe.
         let is_probe = append.last <= append.prev_index;
         if is_probe && !self.backlog.has_free_slots(1) {
@@ -139,9 +140,9 @@ impl Inbound {
     }
 
     /// Passes on the proposals that a follower has forwarded, or refuses them.
-    pub(super) fn on_forward(&mut self, peer: u64, term: u64, origin: u64, body: &[u8]) {
+    pub(super) fn on_forward(&mut self, peer: NodeId, term: u64, origin: u64, body: &[u8]) {
         let origin_node = origin >> 32;
-        if origin_node != peer {
+        if origin_node != peer.to_u64() {
             return self.reject(
                 peer,
                 &format_args!("it forwards proposals of node {origin_node}"),
@@ -167,7 +168,7 @@ impl Inbound {
 
     /// Takes the leader's refusal of forwarded proposals. If there is no room, their callers get no
     /// answer until the next term or their timeout.
-    pub(super) fn on_refused(&mut self, peer: u64, limit: u64, tokens: &[u8]) {
+    pub(super) fn on_refused(&mut self, peer: NodeId, limit: u64, tokens: &[u8]) {
         if self.has_room(peer, tokens) {
             let refused = InBulkMessage::Refused { limit };
             self.backlog.bulk(peer, refused, tokens, &mut self.records);
@@ -176,7 +177,7 @@ impl Inbound {
 
     /// Takes a `Paused`. The bulk ring keeps the message behind the proposals that were forwarded
     /// earlier. If the message is lost, this node asks again.
-    pub(super) fn on_paused(&mut self, peer: u64, message: Message) {
+    pub(super) fn on_paused(&mut self, peer: NodeId, message: Message) {
         debug_assert!(matches!(message, Message::Paused { .. }), "{message}");
         if self.backlog.has_room(0) {
             let paused = InBulkMessage::Paused(message);
@@ -185,7 +186,7 @@ impl Inbound {
     }
 
     /// Passes a message to the transfer stage. A lost message is repeated.
-    pub(super) fn on_transfer(&mut self, peer: u64, message: TransferMessage, body: &[u8]) {
+    pub(super) fn on_transfer(&mut self, peer: NodeId, message: TransferMessage, body: &[u8]) {
         let _ = self.transfer.try_send(|slot| {
             slot.from = peer;
             slot.message = message;
@@ -209,7 +210,7 @@ impl Inbound {
         }
     }
 
-    fn refuse_forward(&mut self, to: u64, term: u64, body: &[u8], limit: u64) {
+    fn refuse_forward(&mut self, to: NodeId, term: u64, body: &[u8], limit: u64) {
         let mut tokens = Vec::new();
         forward::push_tokens(&mut tokens, body);
         self.refused_forwards.push(RefusedForward {
@@ -221,14 +222,14 @@ impl Inbound {
     }
 
     /// Whether the backlog has room for the message, which is dropped otherwise.
-    fn has_room(&mut self, peer: u64, body: &[u8]) -> bool {
+    fn has_room(&mut self, peer: NodeId, body: &[u8]) -> bool {
         let has_room = self.backlog.has_room(body.len());
         if !has_room && !std::mem::replace(&mut self.is_losing, true) {
             let (node, group) = self.shared.ids();
             tracing::warn!(
                 node,
                 group,
-                peer,
+                peer = peer.0,
                 "entries dropped: the group takes none, and those that wait have reached the limit; the leader sends them again"
             );
         }
@@ -236,11 +237,17 @@ impl Inbound {
     }
 
     /// Logs that a frame of the peer is invalid.
-    pub(super) fn reject(&mut self, peer: u64, why: &dyn fmt::Display) {
+    pub(super) fn reject(&mut self, peer: NodeId, why: &dyn fmt::Display) {
         let now_us = self.shared.clock.now_us();
-        if let Some(suppressed) = self.invalid.allow(now_us, peer) {
+        if let Some(suppressed) = self.invalid.allow(now_us, peer.to_u64()) {
             let (node, group) = self.shared.ids();
-            tracing::warn!(node, group, peer, suppressed, "frame dropped: {why}");
+            tracing::warn!(
+                node,
+                group,
+                peer = peer.0,
+                suppressed,
+                "frame dropped: {why}"
+            );
         }
     }
 }
@@ -410,7 +417,7 @@ mod tests {
             };
             verify(&mut append, &body, &mut RecordSummary::default())
         };
-        let members = vec![storage::Member::voter(1, "n1:7100")];
+        let members = vec![storage::Member::voter(NodeId(1), "n1:7100")];
         let members = Membership::new(7, 4, members).expect("valid").encode();
         assert_eq!(verified(&members), Ok(()));
         let cut = &members[..members.len() - 1];

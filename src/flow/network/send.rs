@@ -30,6 +30,7 @@ use crate::flow::network::receive::RefusedForward;
 use crate::raft::{Append, Message};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
+use crate::types::NodeId;
 use crate::wire;
 use crate::wire::forward;
 use crate::wire::ready::{self, READY};
@@ -172,7 +173,7 @@ impl Outbound {
         let mut count = 0;
         for (to, message) in messages.take(TURN) {
             let _ = link.send(Outgoing {
-                to: to.into(),
+                to,
                 group: self.group,
                 lane: Lane::Small,
                 kind: wire::MEMBER_MESSAGE,
@@ -313,7 +314,7 @@ fn state_of(message: &Message, reader: &Reader, consensus: &ConsensusCells) -> A
 fn send_append(
     link: &mut impl Link,
     reader: &Reader,
-    to: u64,
+    to: NodeId,
     group: u32,
     mut append: Append,
     current_term: impl Fn() -> u64,
@@ -373,7 +374,14 @@ fn needs_copy(append: &Append) -> bool {
 }
 
 /// Sends the tokens of forwarded proposals that were not appended.
-fn send_refusal(link: &mut impl Link, to: u64, group: u32, term: u64, limit: u64, tokens: Pooled) {
+fn send_refusal(
+    link: &mut impl Link,
+    to: NodeId,
+    group: u32,
+    term: u64,
+    limit: u64,
+    tokens: Pooled,
+) {
     let head = wire::forward(term, limit);
     // If the refusal is lost, the proposals are answered once the first entry of the next term is
     // applied, or time out.
@@ -414,7 +422,7 @@ mod tests {
     struct Frames(Vec<(Append, Body)>);
 
     impl StatusLink for Frames {
-        fn send_member_status(&mut self, _: u64, _: u32, _: &[u8]) {}
+        fn send_member_status(&mut self, _: NodeId, _: u32, _: &[u8]) {}
     }
 
     impl Link for Frames {
@@ -434,7 +442,7 @@ mod tests {
     }
 
     fn empty_log() -> Log<Memory> {
-        let log = Log::open(Memory::new(1), Options::default(), 1, 0, 1);
+        let log = Log::open(Memory::new(1), Options::default(), 1, 0, NodeId(1));
         log.expect("an empty directory").0
     }
 
@@ -474,7 +482,9 @@ mod tests {
 
     fn queue(log: &Log<Memory>, append: Append, current_term: u64) -> Vec<(Append, Body)> {
         let mut frames = Frames(Vec::new());
-        send_append(&mut frames, &log.reader(), 2, 0, append, || current_term);
+        send_append(&mut frames, &log.reader(), NodeId(2), 0, append, || {
+            current_term
+        });
         frames.0
     }
 

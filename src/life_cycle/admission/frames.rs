@@ -3,19 +3,20 @@
 use crate::config::group::drawn_number;
 use crate::life_cycle::admission::Admission;
 use crate::life_cycle::rules::History;
+use crate::types::NodeId;
 use crate::wire;
 
 impl Admission {
     /// Whether the peer is connected, and its promises count.
     #[inline]
-    pub(crate) fn is_up(&self, peer: u64) -> bool {
+    pub(crate) fn is_up(&self, peer: NodeId) -> bool {
         self.peers.is_up(peer)
     }
 
     /// Decides whether the stage takes a frame. A node that waits to join takes none, and begins to
     /// join the group of a peer that treats it as a member.
     #[inline]
-    pub(crate) fn admit_frame(&mut self, peer: u64, kind: u8, head: &[u8]) -> bool {
+    pub(crate) fn admit_frame(&mut self, peer: NodeId, kind: u8, head: &[u8]) -> bool {
         let counts = self.peers.is_up(peer);
         if !counts && !self.peers.is_only_heard(peer) {
             return false;
@@ -39,7 +40,7 @@ impl Admission {
 
     /// Whether the histories let this node take appends and heartbeats of this leader.
     #[inline]
-    pub(crate) fn may_follow(&self, leader: u64) -> bool {
+    pub(crate) fn may_follow(&self, leader: NodeId) -> bool {
         let theirs = self.peers.directory(leader).history;
         if !theirs.is_tentative {
             return true;
@@ -60,7 +61,7 @@ impl Admission {
 
     /// Whether the peer has left its seat's address, and this log does not have it as a voter at
     /// the new one. A learner is admitted all the same, but it may have got a seat since.
-    fn may_be_copy(&self, peer: u64) -> bool {
+    fn may_be_copy(&self, peer: NodeId) -> bool {
         let members = self.shared.report.members.get();
         let is_learner = (members.member(peer)).is_some_and(|it| !it.voter && !it.outgoing);
         self.peers.directory(peer).place.has_moved()

@@ -4,6 +4,7 @@
 use crate::flow::links::rings::PeerEvent;
 use crate::flow::links::writers::NetworkWriter;
 use crate::life_cycle::rules::{Directory, History, Place};
+use crate::types::NodeId;
 use crate::wire::level::Level;
 use crate::wire::presence::GroupRefusal;
 
@@ -12,7 +13,7 @@ use crate::wire::presence::GroupRefusal;
 pub(crate) enum GroupEvent {
     /// The peer has the group open: frames may pass until `Down`.
     Up {
-        peer: u64,
+        peer: NodeId,
         directory: Directory,
         /// The format level that the peer can read.
         level: Level,
@@ -21,19 +22,19 @@ pub(crate) enum GroupEvent {
     },
     /// The tentative history of a peer that is up has got another number, or is settled.
     Amended {
-        peer: u64,
+        peer: NodeId,
         history: History,
     },
     Down {
-        peer: u64,
+        peer: NodeId,
     },
     /// The peer has closed the group after a refusal.
     Withdrawn {
-        peer: u64,
+        peer: NodeId,
     },
     /// One side refuses the other's member. Reported again after each new connection or opening.
     Refused {
-        peer: u64,
+        peer: NodeId,
         by_peer: bool,
         refusal: GroupRefusal,
         /// One side is a new founder, and the other is not: as when a group grows.
@@ -44,7 +45,7 @@ pub(crate) enum GroupEvent {
 /// The sender of a member status.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatusSender {
-    pub(crate) id: u64,
+    pub(crate) id: NodeId,
     pub(crate) cluster: u64,
     /// This node is known to have dialed the sender.
     pub(crate) was_dialed: bool,
@@ -64,11 +65,11 @@ pub(crate) struct Identity {
 pub(crate) struct Tools<'a> {
     pub(crate) writer: &'a NetworkWriter,
     /// Passes an event about a node to the consensus stage, in order with that node's messages.
-    pub(crate) report: &'a mut dyn FnMut(u64, PeerEvent),
+    pub(crate) report: &'a mut dyn FnMut(NodeId, PeerEvent),
 }
 
 impl Tools<'_> {
-    pub(super) fn report(&mut self, node: u64, event: PeerEvent) {
+    pub(super) fn report(&mut self, node: NodeId, event: PeerEvent) {
         (self.report)(node, event);
     }
 }
@@ -77,14 +78,14 @@ impl Tools<'_> {
 pub(crate) trait StatusLink {
     /// Sends the group's member status. Nothing repeats it on a connection, so it waits if the lane
     /// is full.
-    fn send_member_status(&mut self, to: u64, group: u32, head: &[u8]);
+    fn send_member_status(&mut self, to: NodeId, group: u32, head: &[u8]);
     /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of
     /// others this note. Nothing to do for a link within one cluster.
     fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}
     /// The process that is connected as this peer is refused, so it keeps no earlier one with its
     /// id out. Nothing to do for a link with one process for each id.
-    fn contest(&mut self, _peer: u64) {}
+    fn contest(&mut self, _peer: NodeId) {}
     /// Whether the process that is connected as this peer is at the member's address, so that one
     /// from elsewhere does not displace it.
-    fn protect(&mut self, _peer: u64, _is_protected: bool) {}
+    fn protect(&mut self, _peer: NodeId, _is_protected: bool) {}
 }

@@ -51,7 +51,7 @@ pub(crate) struct Admission {
     /// The value of `StatusExchange::undecided_until_us` that the consensus stage was last told.
     undecided_until_us: u64,
     /// Refused peers that have not been told yet.
-    refused: Vec<(u64, GroupRefusal)>,
+    refused: Vec<(NodeId, GroupRefusal)>,
 }
 
 impl Admission {
@@ -63,7 +63,7 @@ impl Admission {
     ) -> Self {
         let (member, known) = (&context.member, context.log.known_peers());
         let history = member.member_status.history;
-        let mut peers = Peers::new(shared.identity.id.0, known.list(), history, peer_files);
+        let mut peers = Peers::new(shared.identity.id, known.list(), history, peer_files);
         let timeout = context.config.host.connection_timeout;
         let statuses =
             StatusExchange::new(member, known.ancestors(), timeout, shared.clone(), writer);
@@ -101,7 +101,7 @@ impl Admission {
             }
             GroupEvent::Down { peer } => {
                 let (node, group) = self.shared.ids();
-                tracing::debug!(node, group, peer, "peer down");
+                tracing::debug!(node, group, peer = peer.0, "peer down");
                 if self.peers.disconnected(peer) {
                     tools.report(peer, PeerEvent::Down);
                 }
@@ -120,13 +120,13 @@ impl Admission {
     fn on_up(
         &mut self,
         tools: &mut Tools<'_>,
-        peer: u64,
+        peer: NodeId,
         directory: Directory,
         level: Level,
         command_version: u16,
     ) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
-        tracing::debug!(node, group, peer, incarnation = %format_args!("{incarnation:#x}"), "peer up");
+        tracing::debug!(node, group, peer = peer.0, incarnation = %format_args!("{incarnation:#x}"), "peer up");
         let (levels, address) = (&self.shared.network.levels, directory.place.address);
         levels.set(tools.writer, peer, level, address, command_version);
         self.statuses.meet(peer, ContactState::Up).expects = None;
@@ -147,7 +147,7 @@ impl Admission {
     fn on_refusal(
         &mut self,
         tools: &mut Tools<'_>,
-        peer: u64,
+        peer: NodeId,
         by_peer: bool,
         refusal: GroupRefusal,
         mut is_routine: bool,
@@ -194,7 +194,7 @@ impl Admission {
     }
 
     /// What to do about a refused directory: this node's (`by_peer`), or the peer's.
-    fn directory_advice(&self, peer: u64, by_peer: bool, refusal: &GroupRefusal) -> String {
+    fn directory_advice(&self, peer: NodeId, by_peer: bool, refusal: &GroupRefusal) -> String {
         let is_empty_and_asks = |status: &MemberStatus| status.replaces && !status.has_history;
         let asks_for_seat = if by_peer {
             // Giving up founding clears the flag, and the node goes on asking.
@@ -215,7 +215,7 @@ impl Admission {
     pub(crate) fn on_host_refusal(
         &mut self,
         tools: &mut Tools<'_>,
-        peer: u64,
+        peer: NodeId,
         by_peer: bool,
         refusal: Refusal,
     ) {
@@ -240,7 +240,7 @@ impl Admission {
         );
     }
 
-    pub(crate) fn on_connected(&mut self, tools: &mut Tools<'_>, peer: u64) {
+    pub(crate) fn on_connected(&mut self, tools: &mut Tools<'_>, peer: NodeId) {
         if self.statuses.has_own_host {
             self.statuses.meet(peer, ContactState::Undecided);
             self.report_undecided(tools);
@@ -248,14 +248,14 @@ impl Admission {
     }
 
     /// A peer has gone. No `Down` reports the departure of a refused peer.
-    fn end_refusal(&mut self, peer: u64) {
+    fn end_refusal(&mut self, peer: NodeId) {
         self.shared.report.refusals.clear_connection(peer);
         if !self.peers.is_up(peer) {
             self.peers.disconnected(peer);
         }
     }
 
-    pub(crate) fn on_disconnected(&mut self, tools: &mut Tools<'_>, peer: u64) {
+    pub(crate) fn on_disconnected(&mut self, tools: &mut Tools<'_>, peer: NodeId) {
         self.statuses.contacts.retain(|contact| contact.id != peer);
         self.shared.report.refusals.disconnected(peer);
         self.end_refusal(peer);
@@ -267,7 +267,7 @@ impl Admission {
 
     /// Reports a misdial, unless this node has no entries and so no history that another history
     /// could meet.
-    pub(crate) fn on_misdial(&self, id: u64, refusal: Refusal) {
+    pub(crate) fn on_misdial(&self, id: NodeId, refusal: Refusal) {
         if self.has_entries() {
             self.report_non_peer(id, refusal);
         }
@@ -275,7 +275,7 @@ impl Admission {
 
     /// Shows in the status that a process which is not a peer keeps dialing. The connections have
     /// already logged the refusal.
-    pub(crate) fn report_non_peer(&self, id: u64, refusal: Refusal) {
+    pub(crate) fn report_non_peer(&self, id: NodeId, refusal: Refusal) {
         let status = refusal_status(id, false, refusal.to_string());
         let now_us = self.shared.clock.now_us();
         let until_us = self.statuses.next_dial_by_us();
@@ -287,7 +287,7 @@ impl Admission {
     /// `warn_after` times.
     fn report_refusal(
         &self,
-        peer: u64,
+        peer: NodeId,
         by_peer: bool,
         reason: String,
         lifetime: Lifetime,
@@ -302,10 +302,25 @@ impl Admission {
         let addr = nodes.member(peer).map(|member| member.address.as_str());
         match (warns, by_peer) {
             (true, true) => {
-                tracing::warn!(node, group, peer, addr, "peer refuses this node: {reason}")
+                tracing::warn!(
+                    node,
+                    group,
+                    peer = peer.0,
+                    addr,
+                    "peer refuses this node: {reason}"
+                )
             }
-            (true, false) => tracing::warn!(node, group, peer, addr, "peer refused: {reason}"),
-            (false, _) => tracing::debug!(node, group, peer, addr, by_peer, "refusal: {reason}"),
+            (true, false) => {
+                tracing::warn!(node, group, peer = peer.0, addr, "peer refused: {reason}")
+            }
+            (false, _) => tracing::debug!(
+                node,
+                group,
+                peer = peer.0,
+                addr,
+                by_peer,
+                "refusal: {reason}"
+            ),
         }
     }
 
@@ -324,13 +339,13 @@ impl Admission {
     }
 
     /// Decides whether a peer that has connected is heard.
-    fn admit(&mut self, tools: &mut Tools<'_>, peer: u64, directory: Directory) {
+    fn admit(&mut self, tools: &mut Tools<'_>, peer: NodeId, directory: Directory) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
         if directory.replaces && !directory.has_joined {
             tracing::warn!(
                 node,
                 group,
-                peer,
+                peer = peer.0,
                 incarnation,
                 "peer has lost its directory and rejoins with a new one: the old one is refused from now on"
             );
@@ -356,7 +371,7 @@ impl Admission {
         } else if admission.is_none() {
             let reason = "too many nodes are connected for this group: stop those that are no \
                           members, and restart the refused one";
-            tracing::warn!(node, group, peer, "peer not heard: {reason}");
+            tracing::warn!(node, group, peer = peer.0, "peer not heard: {reason}");
             let lifetime = self.statuses.connection_lifetime();
             self.report_refusal(peer, false, reason.into(), lifetime, None);
         }
@@ -364,7 +379,7 @@ impl Admission {
 
     /// Tells consensus if a peer that is up has settled on this node's number, and the log has no
     /// seats.
-    fn report_kept_number(&self, tools: &mut Tools<'_>, peer: u64) {
+    fn report_kept_number(&self, tools: &mut Tools<'_>, peer: NodeId) {
         let (own, theirs) = (self.peers.history, self.peers.directory(peer).history);
         let is_kept = own.is_tentative && !theirs.is_tentative && own.number == theirs.number;
         let lacks_seats = self.has_entries() && self.shared.report.members.get().author().is_none();
@@ -373,7 +388,7 @@ impl Admission {
         }
     }
 
-    fn report_up(&self, tools: &mut Tools<'_>, peer: u64) {
+    fn report_up(&self, tools: &mut Tools<'_>, peer: NodeId) {
         debug_assert!(self.peers.is_up(peer), "node {peer} does not count");
         let directory = self.peers.directory(peer);
         let up = PeerEvent::Up {
@@ -385,7 +400,7 @@ impl Admission {
     }
 
     /// Takes a peer that this node has refused, and that has not been told yet.
-    pub(crate) fn take_refused(&mut self) -> Option<(u64, GroupRefusal)> {
+    pub(crate) fn take_refused(&mut self) -> Option<(NodeId, GroupRefusal)> {
         self.refused.pop()
     }
 
@@ -399,7 +414,7 @@ impl Admission {
     pub(crate) fn on_member_status(
         &mut self,
         tools: &mut Tools<'_>,
-        peer: u64,
+        peer: NodeId,
         mut theirs: MemberStatus,
     ) {
         let said = self.shared.life_cycle.member_status(peer);
@@ -444,7 +459,7 @@ impl Admission {
     fn set_member_status(
         &self,
         tools: &mut Tools<'_>,
-        peer: u64,
+        peer: NodeId,
         theirs: Option<Arc<MemberStatus>>,
     ) {
         let published = &self.shared.life_cycle;
@@ -480,7 +495,7 @@ impl Admission {
     }
 
     /// Whether the peer's seat names this directory, or the peer has connected with it before.
-    pub(crate) fn has_recorded_directory(&self, peer: u64, incarnation: u64) -> bool {
+    pub(crate) fn has_recorded_directory(&self, peer: NodeId, incarnation: u64) -> bool {
         let seat = seat_of(&self.shared.report.members.read().members, peer);
         incarnation != 0 && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
     }
@@ -580,8 +595,7 @@ impl Admission {
     }
 }
 
-fn refusal_status(peer: u64, by_peer: bool, reason: String) -> RefusalStatus {
-    let peer = NodeId::from_wide(peer);
+fn refusal_status(peer: NodeId, by_peer: bool, reason: String) -> RefusalStatus {
     RefusalStatus {
         peer,
         by_peer,

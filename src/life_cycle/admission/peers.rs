@@ -23,6 +23,7 @@ use crate::config::group::is_restored;
 use crate::flow::links::handoff::peer_files::{NewGroup, Update, UpdateRequest};
 use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::{self, Admission, Directory, History, Known, Seat};
+use crate::types::NodeId;
 use crate::wire::member_status::address_number;
 
 /// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room
@@ -32,9 +33,9 @@ const MAX_PEERS: usize = 128;
 /// log may lack the entry that adds such a peer, or lose the entry that removes it.
 const MAX_FORMER_PEERS: usize = 32;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Peer {
-    id: u64,
+    id: NodeId,
     /// The incarnation by which this node knows the peer; 0 if it has only refused the peer.
     incarnation: u64,
     /// `incarnation` is not on disk yet.
@@ -46,6 +47,17 @@ struct Peer {
 }
 
 impl Peer {
+    /// A peer that is not connected.
+    fn new(id: NodeId, incarnation: u64) -> Self {
+        Self {
+            id,
+            incarnation,
+            is_recording: false,
+            directory: Directory::default(),
+            admission: None,
+        }
+    }
+
     fn is_up(&self) -> bool {
         self.admission == Some(Admission::Admitted) && !self.is_recording
     }
@@ -64,13 +76,13 @@ impl Peer {
 
 pub(super) struct Peers {
     /// This node's id.
-    own: u32,
+    own: NodeId,
     peers: Vec<Peer>,
     /// The lines of this node's list that the members do not have: the id, and the checksum of the
     /// address.
-    listed: Box<[(u64, u32)]>,
+    listed: Box<[(NodeId, u32)]>,
     /// The peers for which [`Known::is_moving`] holds, among the members that the caller passes.
-    pub(super) moving: Box<[u64]>,
+    pub(super) moving: Box<[NodeId]>,
     /// An exclusion of this node that is not on disk yet.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
     /// The history that this directory belongs to.
@@ -85,16 +97,12 @@ pub(super) struct Peers {
 impl Peers {
     /// `known`: the peers on disk, each with the incarnation of its directory.
     pub(super) fn new(
-        own: u32,
-        known: Vec<(u64, u64)>,
+        own: NodeId,
+        known: Vec<(NodeId, u64)>,
         history: History,
         request: Arc<UpdateRequest>,
     ) -> Self {
-        let peer = |(id, incarnation)| Peer {
-            id,
-            incarnation,
-            ..Peer::default()
-        };
+        let peer = |(id, incarnation)| Peer::new(id, incarnation);
         Self {
             peers: known.into_iter().map(peer).collect(),
             listed: Box::default(),
@@ -108,23 +116,23 @@ impl Peers {
         }
     }
 
-    pub(super) fn set_listed(&mut self, lines: &[(u64, String)]) {
+    pub(super) fn set_listed(&mut self, lines: &[(NodeId, String)]) {
         self.listed = lines
             .iter()
             .map(|(id, it)| (*id, address_number(it)))
             .collect();
     }
 
-    fn listed(&self, id: u64) -> Option<u32> {
+    fn listed(&self, id: NodeId) -> Option<u32> {
         self.listed.iter().find(|it| it.0 == id).map(|it| it.1)
     }
 
-    fn find(&self, id: u64) -> Option<&Peer> {
+    fn find(&self, id: NodeId) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.id == id)
     }
 
     /// The directory by which this node knows the peer, or 0.
-    pub(super) fn met(&self, id: u64) -> u64 {
+    pub(super) fn met(&self, id: NodeId) -> u64 {
         self.find(id).map_or(0, |peer| peer.incarnation)
     }
 
@@ -134,7 +142,7 @@ impl Peers {
         let voter = voters.clone().find(|one| one.id == peer.id);
         let seat = seat_of(members, peer.id);
         let address = |member: &Member| address_number(&member.address);
-        let votes = members.member(self.own.into()).is_some_and(|it| it.voter);
+        let votes = members.member(self.own).is_some_and(|it| it.voter);
         let learner = members
             .member(peer.id)
             .filter(|it| !it.voter && !it.outgoing);
@@ -157,7 +165,7 @@ impl Peers {
     /// heard because too many peers are remembered.
     pub(super) fn connected(
         &mut self,
-        id: u64,
+        id: NodeId,
         directory: Directory,
         members: &Membership,
     ) -> Option<Admission> {
@@ -166,10 +174,7 @@ impl Peers {
         }
         if !self.remembers(id) && self.peers.len() < MAX_PEERS {
             self.peers.reserve_exact(1); // There are few.
-            self.peers.push(Peer {
-                id,
-                ..Peer::default()
-            });
+            self.peers.push(Peer::new(id, 0));
         }
         let at = self.peers.iter().position(|peer| peer.id == id)?;
         self.peers[at].directory = directory;
@@ -203,7 +208,7 @@ impl Peers {
         });
     }
 
-    pub(super) fn remembers(&self, id: u64) -> bool {
+    pub(super) fn remembers(&self, id: NodeId) -> bool {
         self.find(id).is_some()
     }
 
@@ -221,18 +226,18 @@ impl Peers {
     }
 
     /// The directory that the peer last announced.
-    pub(super) fn directory(&self, id: u64) -> Directory {
+    pub(super) fn directory(&self, id: NodeId) -> Directory {
         self.find(id).map(|it| it.directory).unwrap_or_default()
     }
 
-    pub(super) fn amend(&mut self, id: u64, history: History) {
+    pub(super) fn amend(&mut self, id: NodeId, history: History) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.directory.history = history;
         }
     }
 
     /// Makes this directory join a peer's group, unless a change of group is already pending.
-    pub(super) fn join(&mut self, id: u64) {
+    pub(super) fn join(&mut self, id: NodeId) {
         let theirs = self.directory(id).history;
         if theirs.number != 0 && !theirs.is_tentative && self.new_group.is_none() {
             self.new_group = Some(NewGroup::Joined(theirs.number));
@@ -268,45 +273,45 @@ impl Peers {
     }
 
     /// The connected peers whose seats have moved to their addresses.
-    pub(super) fn arrivals(&self, members: &Membership) -> Vec<u64> {
+    pub(super) fn arrivals(&self, members: &Membership) -> Vec<NodeId> {
         let elsewhere = self.peers.iter().filter(|it| it.is_elsewhere());
         let admitted = elsewhere.filter(|it| self.decide(it, members) == Admission::Admitted);
         admitted.map(|peer| peer.id).collect()
     }
 
     /// Marks all peers as disconnected. Returns the peers that were up.
-    pub(super) fn disconnect_all(&mut self) -> Vec<u64> {
+    pub(super) fn disconnect_all(&mut self) -> Vec<NodeId> {
         let was_up = |peer: &mut Peer| peer.disconnect().then_some(peer.id);
         self.peers.iter_mut().filter_map(was_up).collect()
     }
 
     /// Returns whether the peer was up.
-    pub(super) fn disconnected(&mut self, id: u64) -> bool {
+    pub(super) fn disconnected(&mut self, id: NodeId) -> bool {
         self.peers
             .iter_mut()
             .any(|it| it.id == id && it.disconnect())
     }
 
-    pub(super) fn is_up(&self, id: u64) -> bool {
+    pub(super) fn is_up(&self, id: NodeId) -> bool {
         self.find(id).is_some_and(Peer::is_up)
     }
 
     /// Whether the peer is heard although its promises do not count.
-    pub(super) fn is_only_heard(&self, id: u64) -> bool {
+    pub(super) fn is_only_heard(&self, id: NodeId) -> bool {
         self.is_elsewhere(id) || self.admission(id) == Some(Admission::Heard)
     }
 
-    pub(super) fn is_elsewhere(&self, id: u64) -> bool {
+    pub(super) fn is_elsewhere(&self, id: NodeId) -> bool {
         self.find(id).is_some_and(Peer::is_elsewhere)
     }
 
-    pub(super) fn admission(&self, id: u64) -> Option<Admission> {
+    pub(super) fn admission(&self, id: NodeId) -> Option<Admission> {
         self.find(id)?.admission
     }
 
     /// Whether the peer runs at its address in `members`. A new directory at that address qualifies
     /// too, unless this node's list has another address for the peer.
-    pub(super) fn is_in_place(&self, id: u64, members: &Membership) -> bool {
+    pub(super) fn is_in_place(&self, id: NodeId, members: &Membership) -> bool {
         let may_be = match self.admission(id) {
             Some(Admission::Refused { .. }) => self.listed(id).is_none(),
             admission => admission == Some(Admission::Admitted),
@@ -344,7 +349,7 @@ impl Peers {
 
     /// Takes the update that has become durable, and the peers that are up from now on. An error
     /// means that this node cannot remember its peers.
-    pub(super) fn take_recorded(&mut self) -> Result<(Update, Vec<u64>), StorageError> {
+    pub(super) fn take_recorded(&mut self) -> Result<(Update, Vec<NodeId>), StorageError> {
         let Some(mut update) = self.request.take_answer().transpose()? else {
             return Ok(Default::default());
         };
@@ -388,13 +393,14 @@ mod tests {
         (Some(Admission::Refused { known }), false)
     }
 
-    fn connect(peers: &mut Peers, id: u64, directory: Directory, members: &Membership) -> Answer {
+    fn connect(peers: &mut Peers, id: u32, directory: Directory, members: &Membership) -> Answer {
+        let id = NodeId(id);
         (peers.connected(id, directory, members), peers.is_up(id))
     }
 
     /// The founders 1 to 3.
     fn members() -> Membership {
-        let members = (1..=3).map(|id| Member::voter(id, ""));
+        let members = (1..=3).map(|id| Member::voter(NodeId(id), ""));
         Membership::new(7, 1, members.collect()).expect("three members")
     }
 
@@ -441,15 +447,21 @@ mod tests {
     fn start(memory: &Memory) -> (Peers, PeerFiles<Memory>) {
         let waker = Sleeper::new(|| ()).waker();
         let request = Arc::new(UpdateRequest::new(waker.clone(), waker));
-        let opened = Log::open(memory.clone(), Options::default(), 1, 1, 1);
+        let opened = Log::open(memory.clone(), Options::default(), 1, 1, NodeId(1));
         let log = opened.expect("an empty directory").0;
         let known = log.known_peers();
-        let peers = Peers::new(1, known.list(), history(known.founding()), request.clone());
+        let peers = Peers::new(
+            NodeId(1),
+            known.list(),
+            history(known.founding()),
+            request.clone(),
+        );
         (peers, PeerFiles::new(&log, (1, 1), request, None))
     }
 
-    fn up(peers: &mut Peers) -> Vec<u64> {
-        peers.take_recorded().expect("it was written").1
+    fn up(peers: &mut Peers) -> Vec<u32> {
+        let (_, ids) = peers.take_recorded().expect("it was written");
+        ids.iter().map(|id| id.0).collect()
     }
 
     #[test]
@@ -458,11 +470,11 @@ mod tests {
         let (mut peers, mut files) = start(&memory);
         assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
         assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
-        assert!(!peers.is_up(2) && up(&mut peers).is_empty());
+        assert!(!peers.is_up(NodeId(2)) && up(&mut peers).is_empty());
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [2]);
         // The second update contains what came during the first.
-        assert!(peers.is_up(2) && !peers.is_up(3));
+        assert!(peers.is_up(NodeId(2)) && !peers.is_up(NodeId(3)));
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [3]);
         assert_eq!(files.poll(), 0);
@@ -475,14 +487,14 @@ mod tests {
             connect(&mut peers, 3, founder(31), &members()),
             refused(known)
         );
-        assert!(!peers.is_up(3) && !peers.disconnected(3));
+        assert!(!peers.is_up(NodeId(3)) && !peers.disconnected(NodeId(3)));
     }
 
     #[test]
     fn a_peer_that_changes_while_it_is_recorded_is_not_up_too_early() {
         let (mut peers, mut files) = start(&Memory::new(1));
         assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
-        assert!(!peers.disconnected(2), "it was never up");
+        assert!(!peers.disconnected(NodeId(2)), "it was never up");
         // Another directory than the one that is being written.
         let known = 20;
         assert_eq!(
@@ -491,12 +503,12 @@ mod tests {
         );
         assert_eq!(connect(&mut peers, 2, replacement(21), &members()), LATER);
         files.poll();
-        assert!(up(&mut peers).is_empty() && !peers.is_up(2));
+        assert!(up(&mut peers).is_empty() && !peers.is_up(NodeId(2)));
         files.poll();
         assert_eq!(up(&mut peers), [2]);
         // Gone when the file is written: its next connection is up at once.
         assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
-        assert!(!peers.disconnected(3));
+        assert!(!peers.disconnected(NodeId(3)));
         files.poll();
         assert!(up(&mut peers).is_empty());
         assert_eq!(connect(&mut peers, 3, founder(30), &members()), UP);
@@ -517,15 +529,15 @@ mod tests {
         while files.poll() > 0 {
             peers.take_recorded().expect("it was written");
         }
-        peers.join(4);
+        peers.join(NodeId(4));
         assert_eq!(files.poll(), 0, "it waits to join as well");
-        peers.join(2);
-        peers.join(3);
+        peers.join(NodeId(2));
+        peers.join(NodeId(3));
         assert_eq!({ peers.history.number }, 0, "not before it is on disk");
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
         assert_eq!(recorded.0.group, Some(NewGroup::Joined(7)));
-        assert_eq!(peers.disconnect_all(), [4, 2, 3]);
+        assert_eq!(peers.disconnect_all(), [4, 2, 3].map(NodeId));
         drop((peers, files));
 
         // A reset replaces the group, and forgets the peers.
@@ -536,7 +548,7 @@ mod tests {
             number: 9,
             parent: 7,
         });
-        assert!(peers.history.number == 9 && !peers.is_up(2));
+        assert!(peers.history.number == 9 && !peers.is_up(NodeId(2)));
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
         let (number, parent) = (9, 7);
@@ -557,7 +569,7 @@ mod tests {
             incarnation,
             voter: votes,
             learner: !votes,
-            ..Member::voter(3, "")
+            ..Member::voter(NodeId(3), "")
         };
         let (known, later) = (refused, LATER);
         for (member, has_met, directory, expected) in [
@@ -580,14 +592,14 @@ mod tests {
             (None, true, founder(31), known(30)),
         ] {
             let (mut peers, mut files) = start(&Memory::new(1));
-            let others = [Member::voter(1, "")].into_iter();
+            let others = [Member::voter(NodeId(1), "")].into_iter();
             let members = Membership::new(7, 5, others.chain(member.clone()).collect());
             let members = members.expect("at most two members");
             if has_met {
                 connect(&mut peers, 3, founder(30), &Membership::default());
                 files.poll();
                 peers.take_recorded().expect("it was written");
-                peers.disconnected(3);
+                peers.disconnected(NodeId(3));
             }
             let admission = connect(&mut peers, 3, directory, &members);
             assert_eq!(admission, expected, "{member:?}, {has_met}, {directory:?}");
@@ -608,11 +620,11 @@ mod tests {
 
         let (mut peers, _files) = start(&memory);
         assert_eq!(connect(&mut peers, 3, founder(31), &no_log), HEARD);
-        assert!(peers.is_only_heard(3) && !peers.contradict(&no_log));
+        assert!(peers.is_only_heard(NodeId(3)) && !peers.contradict(&no_log));
         let with = |incarnation| {
             let voter = Member {
                 incarnation,
-                ..Member::voter(3, "")
+                ..Member::voter(NodeId(3), "")
             };
             Membership::new(7, 1, vec![voter]).expect("one member")
         };
@@ -633,7 +645,7 @@ mod tests {
         while files.poll() > 0 {
             peers.take_recorded().expect("it was written");
         }
-        peers.disconnected(3);
+        peers.disconnected(NodeId(3));
         assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
@@ -644,10 +656,10 @@ mod tests {
     #[test]
     fn an_empty_voter_does_not_keep_out_the_restored_directory() {
         let (mut peers, _files) = start(&Memory::new(1));
-        let founders = (1..=3).map(|id| Member::voter(id, ""));
+        let founders = (1..=3).map(|id| Member::voter(NodeId(id), ""));
         let restored = Membership::new(7, 0, founders.collect()).expect("three members");
         assert_eq!(connect(&mut peers, 2, waiting(21), &restored), UP);
-        peers.disconnected(2);
+        peers.disconnected(NodeId(2));
         assert_eq!(connect(&mut peers, 2, founder(20), &restored), LATER);
     }
 
@@ -660,7 +672,7 @@ mod tests {
         assert_eq!(connect(&mut peers, 3, joined(31), &at(1, None)), LATER);
         let voter = Member {
             incarnation: 30,
-            ..Member::voter(3, "")
+            ..Member::voter(NodeId(3), "")
         };
         let (with, without) = (at(2, Some(voter)), at(3, None));
         assert!(peers.contradict(&with) && !peers.contradict(&without));
@@ -668,8 +680,8 @@ mod tests {
         for (directory, expected) in [(waiting(31), refused(known)), (joined(31), HEARD)] {
             assert_eq!(connect(&mut peers, 3, directory, &with), expected);
             assert!(!peers.contradict(&with) && peers.contradict(&without));
-            assert!(!peers.is_up(3), "it does not count");
-            assert_eq!(peers.is_only_heard(3), expected == HEARD);
+            assert!(!peers.is_up(NodeId(3)), "it does not count");
+            assert_eq!(peers.is_only_heard(NodeId(3)), expected == HEARD);
         }
     }
 
@@ -677,13 +689,13 @@ mod tests {
     fn any_number_of_nodes_can_connect() {
         let (mut peers, mut files) = start(&Memory::new(1));
         for id in 2..1000 {
-            let expected = if id - 2 < MAX_PEERS as u64 {
+            let expected = if id - 2 < MAX_PEERS as u32 {
                 LATER
             } else {
                 (None, false)
             };
             assert_eq!(
-                connect(&mut peers, id, founder(id), &members()),
+                connect(&mut peers, id, founder(id.into()), &members()),
                 expected,
                 "node {id}"
             );
@@ -691,8 +703,8 @@ mod tests {
         while files.poll() > 0 {
             peers.take_recorded().expect("the file has room for all");
         }
-        assert!(peers.is_up(2) && peers.is_up(1 + MAX_PEERS as u64));
-        assert!(!peers.is_up(999) && !peers.disconnected(999));
+        assert!(peers.is_up(NodeId(2)) && peers.is_up(NodeId(1 + MAX_PEERS as u32)));
+        assert!(!peers.is_up(NodeId(999)) && !peers.disconnected(NodeId(999)));
     }
 
     #[test]
@@ -700,10 +712,13 @@ mod tests {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
         for id in 2..400 {
-            assert_eq!(connect(&mut peers, id, founder(id), &members()), LATER);
+            assert_eq!(
+                connect(&mut peers, id, founder(id.into()), &members()),
+                LATER
+            );
             files.poll();
             assert_eq!(up(&mut peers), [id]);
-            peers.disconnected(id);
+            peers.disconnected(NodeId(id));
         }
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
@@ -718,6 +733,6 @@ mod tests {
         memory.fail_at(memory.steps(), storage::simulated::memory::Fault::Io);
         assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
         files.poll();
-        assert!(peers.take_recorded().is_err() && !peers.is_up(2));
+        assert!(peers.take_recorded().is_err() && !peers.is_up(NodeId(2)));
     }
 }

@@ -17,6 +17,7 @@ use crate::life_cycle::admission::peers::Peers;
 use crate::life_cycle::dialed::Dialed;
 use crate::life_cycle::published::{MemberFlags, PackedFlags};
 use crate::life_cycle::rules::Place;
+use crate::types::NodeId;
 use crate::wire::member_status::{MemberStatus, address_number};
 
 /// The shortest time for which a refused dial is shown. By default, a refused dial is repeated
@@ -24,9 +25,9 @@ use crate::wire::member_status::{MemberStatus, address_number};
 const MIN_REDIAL_MS: u32 = 5000;
 
 /// A peer whose host is connected, or has refused this host.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Contact {
-    pub(super) id: u64,
+    pub(super) id: NodeId,
     pub(super) state: ContactState,
     /// The peer refuses this node's directory, and expects this incarnation.
     pub(super) expects: Option<u64>,
@@ -102,10 +103,7 @@ impl StatusExchange {
     }
 
     pub(super) fn follow_members(&mut self, writer: &NetworkWriter) {
-        let (members, id) = (
-            self.shared.report.members.get(),
-            self.shared.identity.id.0.into(),
-        );
+        let (members, id) = (self.shared.report.members.get(), self.shared.identity.id);
         let address = self.own.own_address;
         let seated = members.member(id).filter(|it| it.has_confirmed_address());
         let seated = seated.filter(|it| it.incarnation == self.own.incarnation);
@@ -162,19 +160,23 @@ impl StatusExchange {
         Lifetime::Connection { until_us }
     }
 
-    pub(super) fn contact(&self, id: u64) -> Option<&Contact> {
+    pub(super) fn contact(&self, id: NodeId) -> Option<&Contact> {
         self.contacts.iter().find(|it| it.id == id)
     }
 
     /// Records the state of a peer. The host limits the number of connected peers, and the caller
     /// limits the peers that are only dialed.
-    pub(super) fn meet(&mut self, id: u64, state: ContactState) -> &mut Contact {
+    pub(super) fn meet(&mut self, id: NodeId, state: ContactState) -> &mut Contact {
         let at = self.contacts.iter().position(|it| it.id == id);
         let at = at.unwrap_or_else(|| {
             self.contacts.reserve_exact(1); // There are few.
             self.contacts.push(Contact {
                 id,
-                ..Contact::default()
+                state: ContactState::default(),
+                expects: None,
+                listens: false,
+                is_untold: false,
+                until_us: 0,
             });
             self.contacts.len() - 1
         });
@@ -187,7 +189,7 @@ impl StatusExchange {
     }
 
     /// A peer's host has refused this node, or was refused for its cluster.
-    pub(super) fn meet_foreign(&mut self, id: u64, state: ContactState) {
+    pub(super) fn meet_foreign(&mut self, id: NodeId, state: ContactState) {
         debug_assert!(
             state < ContactState::Refused,
             "{state:?} needs a connection"
@@ -199,11 +201,11 @@ impl StatusExchange {
     }
 
     /// Whether the node is a member, is listed, or has announced the group on its connection.
-    pub(super) fn is_known(&self, id: u64) -> bool {
+    pub(super) fn is_known(&self, id: NodeId) -> bool {
         self.is_dialed(id) || self.contact(id).map(|it| it.state) >= Some(ContactState::Refused)
     }
 
-    pub(super) fn is_dialed(&self, id: u64) -> bool {
+    pub(super) fn is_dialed(&self, id: NodeId) -> bool {
         self.dialed.nodes().member(id).is_some()
     }
 

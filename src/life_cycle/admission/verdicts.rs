@@ -27,6 +27,7 @@ use crate::life_cycle::admission::statuses::{Contact, ContactState};
 use crate::life_cycle::advice;
 use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::{self, Ancestry, Cause, Meeting, Relation, Seat, Side, Verdict};
+use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
 /// A peer outranks this node, which waits to join a group if its log is empty.
@@ -39,7 +40,7 @@ pub(super) struct Outranked {
 /// Why this node has to give up its place in the group.
 #[derive(Clone, Copy, Debug)]
 struct Reason {
-    by: u64,
+    by: NodeId,
     /// `storage::Exclusion::known`
     known: u64,
     cause: ExclusionCause,
@@ -54,14 +55,14 @@ struct Joins {
 
 impl Admission {
     /// A peer knows this node with another directory.
-    pub(super) fn judge_refusal(&mut self, tools: &mut Tools<'_>, by: u64, expects: u64) {
+    pub(super) fn judge_refusal(&mut self, tools: &mut Tools<'_>, by: NodeId, expects: u64) {
         let contact = self.statuses.meet(by, ContactState::Refused);
         contact.expects = Some(expects);
         // Otherwise the peer's member status follows.
         if !self.has_entries() && self.shared.life_cycle.member_status(by).is_none() {
             // Assume that the peer is a node of this group, at the address that this node dials.
             let dialed_nodes = self.statuses.dialed.dialed_nodes();
-            let node = dialed_nodes.iter().find(|node| u64::from(node.id) == by);
+            let node = dialed_nodes.iter().find(|node| node.id == by);
             let theirs = MemberStatus {
                 own_address: node.map_or(0, |node| node.address),
                 ..MemberStatus::default()
@@ -72,7 +73,7 @@ impl Admission {
 
     /// A peer has a later generation of the group. A node that has lost its directory has also lost
     /// the record of the generation.
-    pub(super) fn judge_generation(&mut self, tools: &mut Tools<'_>, by: u64, later: u16) {
+    pub(super) fn judge_generation(&mut self, tools: &mut Tools<'_>, by: NodeId, later: u16) {
         if self.statuses.takes_generation && !self.has_entries() && self.statuses.is_dialed(by) {
             let (known, cause) = (0, ExclusionCause::NoCommands);
             let (cluster, generation) = (self.shared.network.cluster(), Some(later));
@@ -97,7 +98,7 @@ impl Admission {
     }
 
     /// A peer of this node's cluster, as the sender of a member status.
-    pub(super) fn in_cluster(&self, id: u64) -> StatusSender {
+    pub(super) fn in_cluster(&self, id: NodeId) -> StatusSender {
         StatusSender {
             id,
             cluster: self.shared.network.cluster(),
@@ -214,7 +215,7 @@ impl Admission {
     }
 
     /// The entry at `index` differs from the leader's entry, although both have the same term.
-    pub(crate) fn diverge(&mut self, tools: &mut Tools<'_>, by: u64, index: u64) {
+    pub(crate) fn diverge(&mut self, tools: &mut Tools<'_>, by: NodeId, index: u64) {
         // A tentative node has no commands, and its entries are of another founding.
         let (known, cause) = if self.peers.history.is_tentative {
             (0, ExclusionCause::NoCommands)
@@ -297,7 +298,14 @@ impl Admission {
         let ((node, group), nodes) = (self.shared.ids(), self.statuses.dialed.nodes());
         let (peer, cluster, generation) = (reason.by, joins.cluster, joins.generation);
         let addr = nodes.member(peer).map(|member| member.address.as_str());
-        tracing::info!(node, group, peer, addr, "{}", advice::waiting_to_join());
+        tracing::info!(
+            node,
+            group,
+            peer = peer.0,
+            addr,
+            "{}",
+            advice::waiting_to_join()
+        );
         self.disconnect_all(tools);
         self.peers.leave(NewGroup::GivenUp {
             cluster,

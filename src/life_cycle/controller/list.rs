@@ -9,6 +9,7 @@ use crate::life_cycle::controller::{Action, Facts, LifeCycle};
 use crate::life_cycle::desired::DesiredMembers;
 use crate::life_cycle::dialed::Dialed;
 use crate::life_cycle::reconcile::{FOLLOWS_LIST, Group, Step};
+use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
 /// Election timeouts between two attempts to let a listed voter lead. Commands wait during each.
@@ -119,7 +120,7 @@ impl LifeCycle {
     }
 
     /// Returns the member statuses of the peers and of this node.
-    fn statuses(&self, facts: &Facts<'_>) -> Vec<(u64, Arc<MemberStatus>)> {
+    fn statuses(&self, facts: &Facts<'_>) -> Vec<(NodeId, Arc<MemberStatus>)> {
         let mut statuses = facts.published.statuses();
         if let Some(requester) = &self.requester {
             let desired = requester.desired.as_ref();

@@ -42,6 +42,7 @@ use crate::life_cycle::desired::DesiredMembers;
 use crate::life_cycle::members::{MetNodes, Own};
 use crate::life_cycle::published::{MemberFlags, PublishedLifeCycle};
 use crate::request::token::Token;
+use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
 /// A change that concerns the life cycle.
@@ -105,7 +106,7 @@ pub(crate) enum Action {
         reason: &'static str,
     },
     TransferLeadership {
-        to: u64,
+        to: NodeId,
     },
 }
 
@@ -129,7 +130,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) members: Arc<Membership>,
     pub(crate) last_index: u64,
     pub(crate) commit: u64,
-    pub(crate) leader: Option<u64>,
+    pub(crate) leader: Option<NodeId>,
     pub(crate) leads: bool,
     pub(crate) votes: bool,
     /// [`MemberFlags::is_member`]
@@ -142,12 +143,12 @@ pub(crate) struct Facts<'a> {
     pub(crate) levels: &'a PeerLevels,
     /// Has the peers' member statuses, and shows the operator a problem.
     pub(crate) published: &'a PublishedLifeCycle,
-    pub(crate) has_caught_up: &'a dyn Fn(u64) -> bool,
+    pub(crate) has_caught_up: &'a dyn Fn(NodeId) -> bool,
     /// `life_cycle::is_empty_voter`
-    pub(crate) is_empty_voter: &'a dyn Fn(u64) -> bool,
+    pub(crate) is_empty_voter: &'a dyn Fn(NodeId) -> bool,
     /// Whether the group cannot begin until this voter has connected.
-    pub(crate) awaits_founder: &'a dyn Fn(u64) -> bool,
-    pub(crate) is_refused: &'a dyn Fn(u64) -> bool,
+    pub(crate) awaits_founder: &'a dyn Fn(NodeId) -> bool,
+    pub(crate) is_refused: &'a dyn Fn(NodeId) -> bool,
 }
 
 impl Facts<'_> {
@@ -227,7 +228,7 @@ pub(crate) struct LifeCycle {
     defers_proposals: bool,
     /// Seats are due or uncommitted, so each commit causes a review.
     awaits_commit: bool,
-    open_seats: Box<[u64]>,
+    open_seats: Box<[NodeId]>,
 
     // For `list.rs` and `problems.rs`.
     requester: Option<Box<Requester>>,
@@ -422,7 +423,7 @@ impl LifeCycle {
     }
 
     /// Whether the voter's votes and acknowledgements are dropped.
-    pub(crate) fn has_open_seat(&self, id: u64) -> bool {
+    pub(crate) fn has_open_seat(&self, id: NodeId) -> bool {
         self.open_seats.contains(&id)
     }
 

@@ -25,7 +25,7 @@ use crate::config::group::is_restored;
 use crate::life_cycle::controller::{Facts, LifeCycle};
 use crate::life_cycle::members::{ids_of, open_seats, with_roles};
 use crate::life_cycle::rules::{History, names_empty_voters};
-use crate::raft::Id;
+use crate::types::NodeId;
 use crate::wire::member_status::address_number;
 
 /// How far the seats of the founders have got.
@@ -94,7 +94,7 @@ impl LifeCycle {
             // address or for another founder's seat.
             let is_up = |id| id == self.own.id || facts.met.is_up(id);
             let voters = ids_of(members).voters;
-            let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(id.0)).count();
+            let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(**id)).count();
             has_quorum && open_seats(members).any(|id| facts.met.is_up(id))
         } else {
             self.has_unconfirmed_address(facts)
@@ -118,7 +118,7 @@ impl LifeCycle {
     /// Whether the first seats wait until this member has connected, because its directory may have
     /// commands from a time without seats. An open seat would not protect these commands, and a
     /// drawn number would shut the directory out.
-    fn awaits(&self, facts: &Facts<'_>, id: u64) -> bool {
+    fn awaits(&self, facts: &Facts<'_>, id: NodeId) -> bool {
         let may_have_commands =
             !self.is_new(facts) || self.has_met_earlier_release && facts.met.get(id).is_some();
         may_have_commands && id != self.own.id && !facts.levels.has_connected(id)
@@ -135,7 +135,7 @@ impl LifeCycle {
         let ids = ids_of(members);
         let mut with_data = facts.met.clone();
         with_data.retain(|id| !(facts.is_empty_voter)(id));
-        let has_data = |id: &&Id| id.0 == self.own.id || with_data.get(id.0).is_some();
+        let has_data = |id: &&NodeId| **id == self.own.id || with_data.get(**id).is_some();
         let count = ids.voters.iter().filter(has_data).count();
         let named = if names_empty_voters(count, ids.voters.len()) {
             facts.met

@@ -30,7 +30,7 @@ impl Node {
         let members = members(0, founders);
         let start = Start {
             own: Own {
-                id: 1,
+                id: NodeId(1),
                 incarnation: 1,
                 has_joined: false,
             },
@@ -58,11 +58,11 @@ impl Node {
             members,
             commit: 1,
             leads: true,
-            met: MetNodes::new(vec![(1, 1)]),
+            met: MetNodes::new(vec![(NodeId(1), 1)]),
             levels: PeerLevels::default(),
             published: PublishedLifeCycle::default(),
         };
-        node.admit(2);
+        node.admit(NodeId(2));
         node
     }
 
@@ -75,7 +75,7 @@ impl Node {
         node
     }
 
-    fn announce(&mut self, id: u64) {
+    fn announce(&mut self, id: NodeId) {
         self.levels.set(
             &NetworkWriter::default(),
             id,
@@ -86,9 +86,9 @@ impl Node {
         self.life_cycle.on(Event::PeerChanged);
     }
 
-    fn admit(&mut self, id: u64) {
+    fn admit(&mut self, id: NodeId) {
         self.announce(id);
-        self.met.insert(id, id);
+        self.met.insert(id, id.to_u64());
         self.met.set_up(id, true);
     }
 
@@ -102,8 +102,11 @@ impl Node {
             list: Some(list),
             ..MemberStatus::default()
         };
-        self.published
-            .set_member_status(&NetworkWriter::default(), 2, Some(Arc::new(status)));
+        self.published.set_member_status(
+            &NetworkWriter::default(),
+            NodeId(2),
+            Some(Arc::new(status)),
+        );
     }
 
     fn with_facts<T>(&mut self, call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T) -> T {
@@ -118,7 +121,7 @@ impl Node {
             members: self.members.clone(),
             last_index: self.members.index.max(1),
             commit: self.commit,
-            leader: self.leads.then_some(1),
+            leader: self.leads.then_some(NodeId(1)),
             leads: self.leads,
             votes: true,
             is_member: true,
@@ -142,7 +145,7 @@ impl Node {
     }
 
     /// Appends the seats, which have to be the next action. Returns the open ones.
-    fn write_seats(&mut self) -> Vec<u64> {
+    fn write_seats(&mut self) -> Vec<u32> {
         let mut seats = match self.review() {
             Some(Action::WriteSeats(seats)) => seats,
             other => panic!("{other:?}"),
@@ -155,7 +158,7 @@ impl Node {
         });
         self.with_facts(LifeCycle::update_deferrals);
         self.with_facts(|it, facts| it.on_outcome(0, facts, Outcome::SeatsPending));
-        open_seats(&self.members).collect()
+        open_seats(&self.members).map(|id| id.0).collect()
     }
 
     fn commit(&mut self) {
@@ -194,7 +197,7 @@ fn a_founded_group_has_no_timer_and_ignores_commits() {
 fn only_a_leader_acts_and_a_seat_goes_before_the_list() {
     let mut node = Node::founded();
     node.set_lists("1 2");
-    node.admit(3);
+    node.admit(NodeId(3));
     node.leads = false;
     assert_eq!(node.review(), None);
     node.leads = true;
@@ -234,9 +237,9 @@ fn a_node_leaves_only_when_both_rings_are_drained() {
 #[test]
 fn no_address_is_confirmed_before_a_late_founder_has_its_seat() {
     let mut node = Node::founded();
-    node.announce(3);
+    node.announce(NodeId(3));
     assert_eq!(node.review(), None);
-    node.admit(3);
+    node.admit(NodeId(3));
     assert!(node.write_seats().is_empty());
     let mut members = node.members.members().iter();
     assert!(members.all(Member::has_confirmed_address));
@@ -245,12 +248,12 @@ fn no_address_is_confirmed_before_a_late_founder_has_its_seat() {
 #[test]
 fn late_founders_get_their_seats_together_if_the_quorum_needs_both() {
     let mut node = Node::elected_among("1 2 3 4 5");
-    node.admit(3);
+    node.admit(NodeId(3));
     assert_eq!(node.write_seats(), [4, 5]);
     node.commit();
-    (2..=3).for_each(|id| node.met.set_up(id, false));
-    node.admit(4);
+    (2..=3).for_each(|id| node.met.set_up(NodeId(id), false));
+    node.admit(NodeId(4));
     assert_eq!(node.review(), None);
-    node.admit(5);
+    node.admit(NodeId(5));
     assert!(node.write_seats().is_empty());
 }

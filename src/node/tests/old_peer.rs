@@ -66,7 +66,9 @@ impl Peer {
     }
 
     fn send(&mut self, kind: u8, group: u32, head: &[u8]) {
-        let sent = self.net.send(1, Lane::Small, kind, group, head, None);
+        let sent = self
+            .net
+            .send(NodeId(1), Lane::Small, kind, group, head, None);
         sent.expect("it is connected");
         self.net.flush();
     }
@@ -125,7 +127,7 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
     let builder = Node::builder(NodeId(1), dir.path(), Vec::from_iter(members));
     let builder = builder.listener(own).flush(Flush::Never);
     let node = builder.start(Idle).expect("it starts");
-    let config = net::Config::new(node.shared().network.cluster(), 2, 200);
+    let config = net::Config::new(node.shared().network.cluster(), NodeId(2), 200);
     let mut peer = Peer {
         net: Net::new(config, other).expect("a network"),
         group: node.shared().identity.group,
@@ -133,7 +135,7 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
         refusals: Vec::new(),
         has_got_member_status: false,
     };
-    peer.net.set_peers(&[(1, addrs[0])]);
+    peer.net.set_peers(&[(NodeId(1), addrs[0])]);
     until("an announcement", || {
         peer.poll();
         peer.theirs.is_some()
@@ -177,7 +179,7 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
         status.term < PEER_TERM && status.leader.is_none(),
         "{status}"
     );
-    assert!(node.shared().life_cycle.member_status(2).is_none());
+    assert!(node.shared().life_cycle.member_status(NodeId(2)).is_none());
     assert!(!peer.has_got_member_status);
     assert_eq!(node.message_member(NodeId(2), b"x"), Ok(false));
 

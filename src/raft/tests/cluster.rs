@@ -15,9 +15,9 @@ use self::invariants::History;
 pub(crate) use self::members::Members;
 use self::node::{Disk, Write};
 pub(crate) use self::node::{Entry, Log, Node};
-use crate::raft::{
-    Core, CoreConfig, Id, Membership, Message, Output, Proposed, Role, TransferRefused,
-};
+use crate::raft::tests::node_id;
+use crate::raft::{Core, CoreConfig, Membership, Message, Output, Proposed, Role, TransferRefused};
+use crate::types::NodeId;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Envelope {
@@ -57,7 +57,7 @@ impl Cluster {
     pub(crate) fn new(founding: Membership, joining: &[u64], config: CoreConfig) -> Self {
         let ids = founding
             .members()
-            .map(|id| id.0)
+            .map(NodeId::to_u64)
             .chain(joining.iter().copied());
         let mut cluster = Self {
             now_us: 0,
@@ -101,7 +101,7 @@ impl Cluster {
         cores
             .filter(|core| core.is_leader())
             .max_by_key(|core| core.term())
-            .map(|core| core.id().0)
+            .map(|core| core.id().to_u64())
     }
 
     pub(crate) fn log_line(&mut self, line: impl Display) {
@@ -127,8 +127,8 @@ impl Cluster {
     /// takes all others for connected.
     pub(crate) fn start_compacted(&mut self, id: u64, base: u64) {
         let mut config = self.config.clone();
-        (config.id, config.seed) = (Id(id), config.seed.wrapping_mul(31).wrapping_add(id));
-        let (is_founder, now_us) = (self.founding.has(Id(id)), self.now_us);
+        (config.id, config.seed) = (node_id(id), config.seed.wrapping_mul(31).wrapping_add(id));
+        let (is_founder, now_us) = (self.founding.has(node_id(id)), self.now_us);
         let node = self.node_mut(id);
         assert!(node.core.is_none(), "{id} is already running");
         (node.log, node.commit) = (node.disk.log.clone(), base);
@@ -162,7 +162,7 @@ impl Cluster {
         self.start(id);
         let others = self.ids().into_iter().filter(|&other| other != id);
         for other in others.collect::<Vec<_>>() {
-            self.call(other, |core, _, _| core.peer_replaced(Id(id)));
+            self.call(other, |core, _, _| core.peer_replaced(node_id(id)));
         }
     }
 
@@ -218,25 +218,27 @@ impl Cluster {
     }
 
     pub(crate) fn peer_up(&mut self, id: u64, peer: u64) {
-        self.call(id, |core, now_us, log| core.peer_up(now_us, Id(peer), log));
+        self.call(id, |core, now_us, log| {
+            core.peer_up(now_us, node_id(peer), log)
+        });
     }
 
     pub(crate) fn peer_down(&mut self, id: u64, peer: u64) {
-        self.call(id, |core, now_us, _| core.peer_down(now_us, Id(peer)));
+        self.call(id, |core, now_us, _| core.peer_down(now_us, node_id(peer)));
     }
 
     /// The host of `peer` has been silent for an election timeout.
     pub(crate) fn peer_silent(&mut self, id: u64, peer: u64) {
         let silent_us = config().election_timeout_us;
         self.call(id, |core, now, _| {
-            core.peer_silent(now, Id(peer), silent_us)
+            core.peer_silent(now, node_id(peer), silent_us)
         });
     }
 
     pub(crate) fn transfer(&mut self, id: u64, to: Option<u64>) -> Result<(), TransferRefused> {
         let mut begun = Err(TransferRefused::NotLeader);
         self.call(id, |core, now_us, _| {
-            begun = core.transfer(now_us, to.map(Id))
+            begun = core.transfer(now_us, to.map(node_id))
         });
         begun
     }
@@ -306,7 +308,7 @@ impl Cluster {
         if self.is_up(to) {
             let memberships = self.memberships_in(to, prev, &envelope.entries);
             let (core, now_us, log) = self.input(to);
-            core.receive(now_us, Id(from), &message, &memberships, log);
+            core.receive(now_us, node_id(from), &message, &memberships, log);
             self.carry_out(to, prev, &envelope.entries);
         }
     }
@@ -344,7 +346,7 @@ impl Cluster {
                         write,
                         Write::Vote {
                             term,
-                            vote: vote.map(|id| id.0),
+                            vote: vote.map(NodeId::to_u64),
                         },
                     );
                 }
@@ -367,10 +369,10 @@ impl Cluster {
                     let entries = self.append_new(id, term, &[1]);
                     self.node_mut(id).disk.push(write, entries);
                 }
-                Output::Send { to, message } => self.send(id, to.0, message),
+                Output::Send { to, message } => self.send(id, to.to_u64(), message),
                 Output::SendSnapshot { to } => {
                     let snapshot = node.log.upto(node.core().commit());
-                    self.snapshots.push((id, to.0, snapshot));
+                    self.snapshots.push((id, to.to_u64(), snapshot));
                 }
                 Output::Install { write, index, term } => {
                     let log = node.disk.snapshot.clone();
@@ -397,7 +399,7 @@ impl Cluster {
                     term,
                     leader,
                 } => {
-                    assert_eq!(leader, Some(Id(id)), "the leader as known to itself");
+                    assert_eq!(leader, Some(node_id(id)), "the leader as known to itself");
                     self.on_new_leader(id, term);
                 }
                 // This network reorders, so an old conflict may come after a later acknowledgement.
@@ -451,7 +453,7 @@ impl Cluster {
 /// The configuration that most tests share: an election timeout of 100 ms, heartbeats every 20 ms.
 pub(crate) fn config() -> CoreConfig {
     CoreConfig {
-        id: Id(0),
+        id: NodeId(0),
         election_timeout_us: 100_000,
         heartbeat_us: 20_000,
         fail_back_us: 3_000_000,

@@ -4,8 +4,9 @@
 use super::exact::NoSizes;
 use super::heal::{initial, outputs, started};
 use crate::raft::log::LogId;
-use crate::raft::tests::ids;
-use crate::raft::{Append, Core, Id, InitialState, Membership, Message, Outcome, Output, Role};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{Append, Core, InitialState, Membership, Message, Outcome, Output, Role};
+use crate::types::NodeId;
 
 /// Node 1 of three, with the entries 1 to `last` of term 1.
 fn with_log(last: u64, committed: u64) -> Core {
@@ -19,7 +20,7 @@ fn with_log(last: u64, committed: u64) -> Core {
 }
 
 fn receive(core: &mut Core, message: Message) -> Vec<Output> {
-    core.receive(1, Id(2), &message, &[], &NoSizes);
+    core.receive(1, NodeId(2), &message, &[], &NoSizes);
     outputs(core)
 }
 
@@ -61,7 +62,7 @@ fn a_node_stops_whose_committed_entry_conflicts_with_its_leaders() {
         let outputs = receive(&mut core, message);
         assert!(
             outputs.contains(&Output::Diverged {
-                leader: Id(2),
+                leader: NodeId(2),
                 index
             }),
             "{outputs:?}"
@@ -121,7 +122,7 @@ fn a_node_stops_whose_leader_has_only_the_front_of_a_record() {
     }
     for (prev, stops) in [(2, false), (3, true), (4, true), (5, false)] {
         let mut core = with_log(5, 1);
-        core.receive(1, Id(2), &append((prev, 1), 9, 1), &[], &WithRun);
+        core.receive(1, NodeId(2), &append((prev, 1), 9, 1), &[], &WithRun);
         assert_eq!(
             (core.is_excluded(), core.last_index()),
             (stops, if stops { 5 } else { 9 })
@@ -203,7 +204,7 @@ fn a_leader_reports_a_follower_that_lacks_what_it_has_acknowledged() {
         outcome,
     };
     receive(&mut core, reply(Outcome::Matched { index: 6 }));
-    core.peer_up(1, Id(2), &NoSizes);
+    core.peer_up(1, NodeId(2), &NoSizes);
     let conflict = Outcome::Conflict {
         prev: 6,
         hint_index: 3,
@@ -212,7 +213,7 @@ fn a_leader_reports_a_follower_that_lacks_what_it_has_acknowledged() {
     let (id, acknowledged) = (2, 6);
     assert!(
         receive(&mut core, reply(conflict)).contains(&Output::FollowerLost {
-            id: Id(id),
+            id: node_id(id),
             acknowledged
         })
     );
@@ -266,6 +267,14 @@ fn a_leader_stops_whose_term_is_led_by_a_voter_that_it_does_not_know() {
             round,
         },
     );
-    let is_verdict = |output: &Output| matches!(output, Output::Diverged { leader: Id(2), .. });
+    let is_verdict = |output: &Output| {
+        matches!(
+            output,
+            Output::Diverged {
+                leader: NodeId(2),
+                ..
+            }
+        )
+    };
     assert!(core.is_excluded() && found.iter().any(is_verdict));
 }

@@ -7,9 +7,8 @@
 use super::cluster::config;
 use crate::raft::message::Spans;
 use crate::raft::tests::ids;
-use crate::raft::{
-    Append, Core, EntrySizes, Id, InitialState, Membership, Message, Outcome, Output,
-};
+use crate::raft::{Append, Core, EntrySizes, InitialState, Membership, Message, Outcome, Output};
+use crate::types::NodeId;
 
 pub(super) struct NoSizes;
 
@@ -46,7 +45,7 @@ fn follower(terms: &[u64], commit: u64) -> Core {
         memberships: vec![(0, Membership::of_voters(ids([1, 2, 3])))],
     };
     let mut config = config();
-    config.id = Id(1);
+    config.id = NodeId(1);
     let mut core = Core::new(config, initial, 0);
     core.follow_commit(commit);
     while core.pop_output().is_some() {}
@@ -168,7 +167,7 @@ impl Case<'_> {
     fn run(&self, leader_commit: u64) -> After {
         let mut core = follower(self.mine, self.commit as u64);
         let append = self.append(leader_commit);
-        core.receive(1, Id(2), &Message::Append(append), &[], &NoSizes);
+        core.receive(1, NodeId(2), &Message::Append(append), &[], &NoSizes);
         let (mut log, mut committed, mut truncated) = (self.mine.to_vec(), self.commit, false);
         let (mut written, mut replies) = (0, Vec::new());
         while let Some(output) = core.pop_output() {
@@ -276,6 +275,6 @@ fn a_heartbeat_commits_nothing_beyond_the_log() {
         commit: 9,
         round: 0,
     };
-    core.receive(1, Id(2), &heartbeat, &[], &NoSizes);
+    core.receive(1, NodeId(2), &heartbeat, &[], &NoSizes);
     assert_eq!(core.commit(), 3);
 }

@@ -3,8 +3,9 @@
 use super::cluster::config;
 use super::exact::NoSizes;
 use crate::raft::message::Spans;
-use crate::raft::tests::ids;
-use crate::raft::{Append, Core, Id, InitialState, Membership, Message, Output, Role};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{Append, Core, InitialState, Membership, Message, Output, Role};
+use crate::types::NodeId;
 
 fn initial(term: u64, excluded: bool) -> InitialState {
     InitialState {
@@ -26,7 +27,7 @@ fn initial(term: u64, excluded: bool) -> InitialState {
 /// Node 1 of three.
 fn started(initial: InitialState, founds_with_all: bool) -> Core {
     let mut config = config();
-    (config.id, config.founds_with_all) = (Id(1), founds_with_all);
+    (config.id, config.founds_with_all) = (NodeId(1), founds_with_all);
     Core::new(config, initial, 0)
 }
 
@@ -35,7 +36,7 @@ fn sent(core: &mut Core, now_us: u64) -> Vec<(u64, Message)> {
     let mut sent = Vec::new();
     while let Some(output) = core.pop_output() {
         match output {
-            Output::Send { to, message } => sent.push((to.0, message)),
+            Output::Send { to, message } => sent.push((to.to_u64(), message)),
             Output::SaveVote { write, .. } | Output::AppendTermStart { write, .. } => {
                 core.persisted(now_us, write, &NoSizes);
             }
@@ -46,7 +47,7 @@ fn sent(core: &mut Core, now_us: u64) -> Vec<(u64, Message)> {
 }
 
 fn receive(core: &mut Core, now_us: u64, from: u64, message: Message) -> Vec<(u64, Message)> {
-    core.receive(now_us, Id(from), &message, &[], &NoSizes);
+    core.receive(now_us, node_id(from), &message, &[], &NoSizes);
     sent(core, now_us)
 }
 
@@ -79,7 +80,7 @@ fn heartbeat(term: u64) -> Message {
 /// Elects node 1 with the vote of node 2.
 fn elect(core: &mut Core, now_us: u64) {
     for id in [2, 3] {
-        core.peer_up(1, Id(id), &NoSizes);
+        core.peer_up(1, node_id(id), &NoSizes);
     }
     core.tick(now_us, &NoSizes);
     sent(core, now_us);
@@ -120,8 +121,8 @@ fn takes_no_part(core: &mut Core, from_us: u64) {
         assert_eq!(receive(core, now_us, 2, message), [], "to {message}");
     }
     for id in [2, 3] {
-        core.peer_up(now_us, Id(id), &NoSizes);
-        core.peer_down(now_us, Id(id));
+        core.peer_up(now_us, node_id(id), &NoSizes);
+        core.peer_down(now_us, node_id(id));
     }
     core.snapshot_received(now_us, 100, 8, (0, Membership::of_voters(ids([1, 2, 3]))));
     assert_eq!(sent(core, now_us), []);
@@ -150,7 +151,7 @@ fn a_directory_made_from_a_backup_may_be_the_wrong_one() {
     core.tick(2_900_000, &NoSizes);
     assert_eq!(sent(&mut core, 2_900_000), [], "it does not campaign");
     assert_eq!(receive(&mut core, 2_900_000, 2, vote(10, false)), []);
-    (2..=3).for_each(|id| core.peer_up(2_900_000, Id(id), &NoSizes));
+    (2..=3).for_each(|id| core.peer_up(2_900_000, node_id(id), &NoSizes));
     assert!(!receive(&mut core, 3_000_000, 2, vote(10, false)).is_empty());
 
     // A node that has taken part was not refused by its peers.
@@ -161,16 +162,16 @@ fn a_directory_made_from_a_backup_may_be_the_wrong_one() {
 #[test]
 fn the_vote_of_an_empty_voter_counts_only_if_all_voters_agree() {
     let (mut core, now_us) = (started(initial(0, false), false), 1_000_000);
-    core.set_empty_voter(0, Id(2), true, true);
+    core.set_empty_voter(0, NodeId(2), true, true);
     core.tick(now_us, &NoSizes);
     for (pre, before) in [(true, Role::PreCandidate), (false, Role::Candidate)] {
         receive(&mut core, now_us, 2, grant(1, pre));
         assert_eq!(core.role(), before);
         receive(&mut core, now_us, 3, grant(1, pre));
     }
-    core.set_empty_voter(now_us, Id(2), true, false);
+    core.set_empty_voter(now_us, NodeId(2), true, false);
     assert_eq!(core.role(), Role::Leader);
-    core.set_empty_voter(now_us, Id(2), true, true);
+    core.set_empty_voter(now_us, NodeId(2), true, true);
     assert_eq!(
         core.role(),
         Role::Follower,
@@ -190,7 +191,10 @@ fn a_learner_forgets_a_leader_that_it_hears_no_more() {
         false,
     );
     receive(&mut core, 1, 2, heartbeat(1));
-    assert_eq!((core.role(), core.leader()), (Role::Learner, Some(Id(2))));
+    assert_eq!(
+        (core.role(), core.leader()),
+        (Role::Learner, Some(NodeId(2)))
+    );
     core.tick(core.next_deadline(), &NoSizes);
     assert_eq!(core.leader(), None);
 }
@@ -214,7 +218,7 @@ fn an_excluded_leader_steps_down_and_takes_no_part() {
 fn an_excluded_follower_or_candidate_takes_no_part() {
     let mut core = started(initial(0, false), false);
     receive(&mut core, 10, 2, heartbeat(5));
-    assert_eq!(core.leader(), Some(Id(2)));
+    assert_eq!(core.leader(), Some(NodeId(2)));
     core.exclude(20);
     sent(&mut core, 20);
     takes_no_part(&mut core, 20);
@@ -230,7 +234,7 @@ fn an_excluded_follower_or_candidate_takes_no_part() {
 #[test]
 fn an_excluded_node_drops_messages_that_wait_for_its_disk() {
     let mut core = started(initial(0, false), false);
-    core.receive(10, Id(2), &vote(3, false), &[], &NoSizes);
+    core.receive(10, NodeId(2), &vote(3, false), &[], &NoSizes);
     let write = match core.pop_output() {
         Some(Output::SaveVote { write, .. }) => write,
         other => panic!("{other:?} before the vote is saved"),
@@ -256,14 +260,14 @@ fn a_node_without_a_term_waits_for_its_peers() {
     };
     // It waits for a connection to all of them.
     let mut core = started(initial(0, false), true);
-    core.peer_up(1, Id(2), &NoSizes);
+    core.peer_up(1, NodeId(2), &NoSizes);
     core.tick(1_000_000, &NoSizes);
     assert_eq!(sent(&mut core, 1_000_000), []);
     for pre in [true, false] {
         assert_eq!(receive(&mut core, 1_000_000, 2, of_founder(pre)), []);
     }
     assert_eq!((core.role(), core.term()), (Role::Follower, 0));
-    core.peer_up(1_000_000, Id(3), &NoSizes);
+    core.peer_up(1_000_000, NodeId(3), &NoSizes);
     assert_eq!(receive(&mut core, 1_000_000, 2, of_founder(true)), []);
     assert_ne!(receive(&mut core, 1_025_000, 2, of_founder(true)), []);
     elect(&mut core, 2_000_000);
@@ -271,21 +275,21 @@ fn a_node_without_a_term_waits_for_its_peers() {
     let mut core = started(initial(0, false), true);
     core.tick(3_600_000_000, &NoSizes);
     assert_eq!(core.role(), Role::Follower, "no time ends the wait");
-    assert!(core.awaits_founder(Id(3)) && !core.awaits_founder(Id(1)));
+    assert!(core.awaits_founder(NodeId(3)) && !core.awaits_founder(NodeId(1)));
 
     // A peer with history is no founder, and a founder is needed only once.
     for has_history in [true, false] {
         let mut core = started(initial(0, false), true);
-        core.set_has_history(Id(3), has_history);
-        (2..=3).for_each(|id| core.peer_up(1, Id(id), &NoSizes));
-        core.peer_down(1_000_000, Id(3));
+        core.set_has_history(NodeId(3), has_history);
+        (2..=3).for_each(|id| core.peer_up(1, node_id(id), &NoSizes));
+        core.peer_down(1_000_000, NodeId(3));
         let replies = receive(&mut core, 1_000_000, 2, of_founder(true));
         assert_eq!(replies.is_empty(), has_history);
     }
 
     // A group that has begun needs its vote, and no further founder.
     let mut core = started(initial(0, false), true);
-    core.peer_up(1, Id(2), &NoSizes);
+    core.peer_up(1, NodeId(2), &NoSizes);
     assert_ne!(receive(&mut core, 1_000_000, 2, vote(10, true)), []);
 
     // The peers already know a node with a term.
@@ -296,7 +300,7 @@ fn a_node_without_a_term_waits_for_its_peers() {
     // It follows a leader at once.
     let mut core = started(initial(0, false), true);
     assert_ne!(receive(&mut core, 10, 3, heartbeat(2)), []);
-    assert_eq!((core.leader(), core.term()), (Some(Id(3)), 2));
+    assert_eq!((core.leader(), core.term()), (Some(NodeId(3)), 2));
     assert_ne!(receive(&mut core, 1_000_000, 2, vote(3, true)), []);
 }
 
@@ -305,9 +309,9 @@ fn a_node_that_waits_to_join_notes_that_a_peer_is_back() {
     let mut core = started(initial(0, false), false);
     core.exclude(1);
     core.wait_to_join(2);
-    core.peer_down(3, Id(2));
-    core.peer_up(4, Id(2), &NoSizes);
-    assert!(core.is_connected(Id(2)));
+    core.peer_down(3, NodeId(2));
+    core.peer_up(4, NodeId(2), &NoSizes);
+    assert!(core.is_connected(NodeId(2)));
     receive(&mut core, 5, 2, heartbeat(1));
     assert!(core.has_live_leader(), "its heartbeats are signs of life");
 }
@@ -319,12 +323,12 @@ fn a_founder_that_was_removed_before_its_first_entry_is_told() {
         !sent(core, 10_000_000).is_empty()
     };
     let mut core = started(initial(0, false), true);
-    core.peer_up(1, Id(2), &NoSizes);
+    core.peer_up(1, NodeId(2), &NoSizes);
     assert!(!asks(&mut core), "it waits in silence for a founding");
 
     let mut core = started(initial(0, false), true);
-    core.set_has_history(Id(2), true);
-    (2..=3).for_each(|id| core.peer_up(1, Id(id), &NoSizes));
+    core.set_has_history(NodeId(2), true);
+    (2..=3).for_each(|id| core.peer_up(1, node_id(id), &NoSizes));
     assert!(asks(&mut core));
     // No answer ends its wait: neither a member's term, nor the grant of an empty peer.
     for (from, term, granted) in [(2, 2, false), (3, 1, true)] {

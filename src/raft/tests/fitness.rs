@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster::{Cluster, Envelope, config};
-use crate::raft::tests::ids;
-use crate::raft::{ChangeRefused, CoreConfig, Id, Membership, Sample};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{ChangeRefused, CoreConfig, Membership, Sample};
+use crate::types::NodeId;
 use crate::unfit::Unfit;
 
 /// The election timeout of [`config`].
@@ -41,7 +42,10 @@ impl Group {
     /// Three voters under load, of which the first leads.
     fn new(priorities: &[(u64, u16)]) -> Self {
         let members = Membership {
-            priorities: priorities.iter().map(|&(id, it)| (Id(id), it)).collect(),
+            priorities: priorities
+                .iter()
+                .map(|&(id, it)| (node_id(id), it))
+                .collect(),
             ..Membership::of_voters(ids([1, 2, 3]))
         };
         let config = CoreConfig {
@@ -86,7 +90,7 @@ impl Group {
     fn keep_voters(&mut self, ids: &[u64]) -> Result<(), ChangeRefused> {
         self.cluster.change(
             1,
-            &Membership::of_voters(ids.iter().copied().map(Id).collect()),
+            &Membership::of_voters(ids.iter().copied().map(node_id).collect()),
             None,
         )
     }
@@ -174,8 +178,8 @@ impl Machine {
         }
         if let Some((leader, delays)) = cluster.input(id).0.due_report() {
             self.reports += 1;
-            cluster.call(leader.0, |core, now_us, _| {
-                core.peer_delays(now_us, Id(id), delays)
+            cluster.call(leader.to_u64(), |core, now_us, _| {
+                core.peer_delays(now_us, node_id(id), delays)
             });
         }
     }
@@ -439,7 +443,7 @@ fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead_for_a_while() {
     }
     group.run(1);
     let core = group.cluster.node(1).core();
-    assert!(!core.is_fit_to_lead(Id(2)) && core.is_fit_to_lead(Id(3)));
+    assert!(!core.is_fit_to_lead(NodeId(2)) && core.is_fit_to_lead(NodeId(3)));
     group.set(&[2], |it| it.flush_us = 0);
     group.run(25);
     assert_eq!(
@@ -491,7 +495,7 @@ fn a_removal_waits_until_the_remaining_voters_can_commit() {
     let mut group = lagging();
     assert_eq!(
         group.keep_voters(&[1, 3]),
-        Err(ChangeRefused::NotCaughtUp { id: Id(3) })
+        Err(ChangeRefused::NotCaughtUp { id: NodeId(3) })
     );
     group.set(&[3], |it| it.flush_us = 0);
     group.run(1);
@@ -504,8 +508,8 @@ fn a_slow_disk_that_a_transfer_does_not_need_does_not_lengthen_its_pause() {
     group.set(&[3], |it| it.flush_us = 2 * TIMEOUT_US);
     group.run(5);
     let core = group.cluster.node(1).core();
-    assert!(core.transfer_time_us(Some(Id(2))) < 2 * TIMEOUT_US);
-    assert!(core.transfer_time_us(Some(Id(3))) > 10 * TIMEOUT_US);
+    assert!(core.transfer_time_us(Some(NodeId(2))) < 2 * TIMEOUT_US);
+    assert!(core.transfer_time_us(Some(NodeId(3))) > 10 * TIMEOUT_US);
 }
 
 #[test]
@@ -519,7 +523,7 @@ fn a_node_that_was_suspended_has_to_catch_up() {
     let (core, now_us, _) = group.cluster.input(3);
     let now_us = now_us + 20 * TIMEOUT_US;
     core.check_fitness(now_us, Sample::default());
-    assert!(core.accept_leader(Id(1), 1));
+    assert!(core.accept_leader(NodeId(1), 1));
     assert_eq!(
         core.check_fitness(now_us, Sample::default()),
         Some(Unfit::CatchingUp)

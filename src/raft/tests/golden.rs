@@ -48,6 +48,7 @@ use std::path::Path;
 use super::cluster::{Cluster, Envelope, Members, config};
 use crate::raft::Membership;
 use crate::raft::tests::ids;
+use crate::types::NodeId;
 
 const DATA: &str = "src/raft/testdata";
 
@@ -207,7 +208,7 @@ impl Script {
                 };
                 let id = words.number(0);
                 if let Err(refused) = cluster.change(id, &target, words.get("expected")) {
-                    cluster.log_line(format!("{id} refuses: {refused:?}"));
+                    cluster.log_line(refusal(id, &refused));
                 }
             }
             "due" => {
@@ -218,26 +219,26 @@ impl Script {
             "take-back" => {
                 let id = words.number(0);
                 if let Err(refused) = cluster.take_back_change(id) {
-                    cluster.log_line(format!("{id} refuses: {refused:?}"));
+                    cluster.log_line(refusal(id, &refused));
                 }
             }
             "reset" => {
                 let id = words.number(0);
                 if let Err(refused) = cluster.reset_members(id) {
-                    cluster.log_line(format!("{id} refuses: {refused:?}"));
+                    cluster.log_line(refusal(id, &refused));
                 }
             }
             "transfer" => {
                 let (id, to) = (words.number(0), words.plain.get(1).map(|_| words.number(1)));
                 if let Err(refused) = cluster.transfer(id, to) {
-                    cluster.log_line(format!("{id} refuses: {refused:?}"));
+                    cluster.log_line(refusal(id, &refused));
                 }
             }
             "members" => {
                 for id in words.ids(0, &all) {
                     let core = cluster.node(id).core();
                     let (index, members) = core.membership();
-                    let line = format!("{id}: {} by entry {index}", Members(members));
+                    let line = format!("{id}: {} by entry {index}", Members(members, id));
                     cluster.log_line(line);
                 }
             }
@@ -377,8 +378,8 @@ fn status(cluster: &mut Cluster, id: u64) {
         "{id} {} term={} vote={} leader={} commit={} last={}",
         core.role(),
         core.term(),
-        none(core.vote().map(|id| id.0)),
-        none(core.leader().map(|id| id.0)),
+        none(core.vote().map(NodeId::to_u64)),
+        none(core.leader().map(NodeId::to_u64)),
         core.commit(),
         core.last_index()
     );
@@ -495,4 +496,13 @@ fn scenarios_happen_as_recorded() {
         "(UPDATE=1 records what happened)\n{}",
         wrong.join("\n")
     );
+}
+
+/// The line for a refusal by node `id`. Scripts show the node in a refusal as a plain number.
+fn refusal(id: u64, refused: &dyn std::fmt::Debug) -> String {
+    let text = format!("{id} refuses: {refused:?}");
+    match text.split_once("NodeId(") {
+        Some((before, after)) => format!("{before}{}", after.replacen(')', "", 1)),
+        None => text,
+    }
 }

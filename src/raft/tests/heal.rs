@@ -2,10 +2,11 @@
 
 use super::cluster::config;
 use super::exact::NoSizes;
-use crate::raft::tests::ids;
+use crate::raft::tests::{ids, node_id};
 use crate::raft::{
-    Append, Core, DataLoss, Id, InitialState, Membership, Message, Outcome, Output, Role,
+    Append, Core, DataLoss, InitialState, Membership, Message, Outcome, Output, Role,
 };
+use crate::types::NodeId;
 
 pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialState {
     InitialState {
@@ -26,7 +27,7 @@ pub(super) fn initial(voters: &[u64], data_loss: Option<DataLoss>) -> InitialSta
 
 pub(super) fn started(initial: InitialState) -> Core {
     let mut config = config();
-    config.id = Id(1);
+    config.id = NodeId(1);
     super::connected(Core::new(config, initial, 0))
 }
 
@@ -57,7 +58,7 @@ pub(super) fn outputs(core: &mut Core) -> Vec<Output> {
 
 fn sent(core: &mut Core) -> Vec<(u64, Message)> {
     let sends = outputs(core).into_iter().filter_map(|output| match output {
-        Output::Send { to, message } => Some((to.0, message)),
+        Output::Send { to, message } => Some((to.to_u64(), message)),
         _ => None,
     });
     sends.collect()
@@ -65,7 +66,7 @@ fn sent(core: &mut Core) -> Vec<(u64, Message)> {
 
 /// Delivers a message and returns the replies.
 fn receive(core: &mut Core, from: u64, message: Message) -> Vec<(u64, Message)> {
-    core.receive(1, Id(from), &message, &[], &NoSizes);
+    core.receive(1, node_id(from), &message, &[], &NoSizes);
     sent(core)
 }
 
@@ -202,7 +203,7 @@ fn leader() -> (Core, u64) {
             pre,
             granted: true,
         };
-        core.receive(1 << 30, Id(2), &grant, &[], &NoSizes);
+        core.receive(1 << 30, NodeId(2), &grant, &[], &NoSizes);
     }
     assert!(core.is_leader());
     let first = outputs(&mut core)
@@ -226,7 +227,7 @@ fn acknowledge(core: &mut Core, from: u64, index: u64) {
         round: 0,
         outcome: Outcome::Matched { index },
     };
-    core.receive(1 << 30, Id(from), &message, &[], &NoSizes);
+    core.receive(1 << 30, node_id(from), &message, &[], &NoSizes);
     outputs(core);
 }
 
@@ -243,7 +244,7 @@ fn acknowledgements_of_a_lost_directory_no_longer_count() {
         request_id: 7,
         membership: 0,
     };
-    core.receive(1 << 30, Id(2), &request, &[], &NoSizes);
+    core.receive(1 << 30, NodeId(2), &request, &[], &NoSizes);
     core.persisted(1 << 30, write, &NoSizes);
     assert_eq!(core.commit(), 1, "only the leader has 2 and 3");
     acknowledge(&mut core, 3, 3);
@@ -257,7 +258,7 @@ fn a_read_request_with_any_id_leaves_acknowledgements_alone() {
         let (mut core, write) = leader();
         let term = 1;
         let read = Message::ReadIndex { term, request_id };
-        core.receive(1 << 30, Id(2), &read, &[], &NoSizes);
+        core.receive(1 << 30, NodeId(2), &read, &[], &NoSizes);
         core.persisted(1 << 30, write, &NoSizes);
         assert_eq!(core.commit(), 3, "2 has the entries");
         let round = 1;
@@ -317,7 +318,7 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
         spans: Default::default(),
     };
     assert!(append.spans.push(1, 1));
-    core.receive(1, Id(2), &Message::Append(append), &[], &NoSizes);
+    core.receive(1, NodeId(2), &Message::Append(append), &[], &NoSizes);
     let is_healed = |core: &mut Core| {
         let healed = |output: &Output| matches!(output, Output::Healed { .. });
         outputs(core).iter().any(healed)
@@ -334,14 +335,14 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
         request_id,
         index,
     };
-    core.receive(1, Id(2), &reply, &[], &NoSizes);
+    core.receive(1, NodeId(2), &reply, &[], &NoSizes);
     assert!(!is_healed(&mut core), "its commit index is 2");
     let heartbeat = Message::Heartbeat {
         term: 1,
         commit: 3,
         round: 0,
     };
-    core.receive(1, Id(2), &heartbeat, &[], &NoSizes);
+    core.receive(1, NodeId(2), &heartbeat, &[], &NoSizes);
     assert!(is_healed(&mut core));
 }
 

@@ -3,10 +3,11 @@
 use super::cluster::config;
 use crate::raft::message::Spans;
 use crate::raft::rng::Rng;
-use crate::raft::tests::ids;
+use crate::raft::tests::{ids, node_id};
 use crate::raft::{
-    Append, Core, EntrySizes, Id, InitialState, Membership, Message, Outcome, Output, Role,
+    Append, Core, EntrySizes, InitialState, Membership, Message, Outcome, Output, Role,
 };
+use crate::types::NodeId;
 
 struct OneByteEach;
 
@@ -33,7 +34,7 @@ fn started(base_index: u64, seed: u64) -> Core {
         memberships: vec![(0, Membership::of_voters(ids([1, 2, 3])))],
     };
     let mut config = config();
-    (config.id, config.seed) = (Id(1), seed);
+    (config.id, config.seed) = (NodeId(1), seed);
     super::connected(Core::new(config, initial, 0))
 }
 
@@ -203,12 +204,12 @@ fn no_message_makes_the_core_panic() {
                         pre,
                         granted: true,
                     };
-                    core.receive(now_us, Id(2), &granted, &[], &OneByteEach);
+                    core.receive(now_us, NodeId(2), &granted, &[], &OneByteEach);
                 }
                 _ => {
                     let from = 1 + rng.below(4);
                     let message = message(&mut rng, term);
-                    core.receive(now_us, Id(from), &message, &[], &OneByteEach);
+                    core.receive(now_us, node_id(from), &message, &[], &OneByteEach);
                 }
             }
             while let Some(output) = core.pop_output() {
@@ -242,24 +243,8 @@ fn a_term_out_of_range_is_not_adopted() {
         commit: 0,
         round: 0,
     };
-    core.receive(0, Id(2), &heartbeat, &[], &OneByteEach);
+    core.receive(0, NodeId(2), &heartbeat, &[], &OneByteEach);
     assert_eq!(core.term(), 3);
-}
-
-/// A hello has 64 bits for the id, and a member's id only 32.
-#[test]
-fn a_wide_id_does_not_pass_for_a_member() {
-    let mut core = started(0, 1);
-    core.campaign(&OneByteEach);
-    let granted = Message::VoteReply {
-        term: 4,
-        pre: true,
-        granted: true,
-    };
-    core.receive(0, Id(1 << 32 | 2), &granted, &[], &OneByteEach);
-    assert_eq!(core.role(), Role::PreCandidate);
-    core.receive(0, Id(2), &granted, &[], &OneByteEach);
-    assert_eq!(core.role(), Role::Candidate);
 }
 
 /// With a stalled disk, or without replies from the leader, repeated requests cost no more than
@@ -275,7 +260,7 @@ fn deferred_replies_and_waiting_reads_are_bounded() {
         transfer: None,
     };
     for _ in 0..100_000 {
-        core.receive(0, Id(2), &request, &[], &OneByteEach);
+        core.receive(0, NodeId(2), &request, &[], &OneByteEach);
     }
     assert!(
         core.writes.deferred_count() <= 1024,
@@ -288,7 +273,7 @@ fn deferred_replies_and_waiting_reads_are_bounded() {
         commit: 0,
         round: 0,
     };
-    core.receive(0, Id(2), &heartbeat, &[], &OneByteEach);
+    core.receive(0, NodeId(2), &heartbeat, &[], &OneByteEach);
     for request_id in 0..100_000 {
         core.read(0, request_id);
         while core.pop_output().is_some() {}
@@ -308,16 +293,16 @@ fn a_follower_behind_a_compacted_log_is_not_probed_for_ever() {
         pre,
         granted: true,
     };
-    core.receive(1, Id(2), &granted(true), &[], &OneByteEach);
+    core.receive(1, NodeId(2), &granted(true), &[], &OneByteEach);
     core.persisted(1, 1, &OneByteEach);
-    core.receive(1, Id(2), &granted(false), &[], &OneByteEach);
+    core.receive(1, NodeId(2), &granted(false), &[], &OneByteEach);
     assert!(core.is_leader());
     let mut probes = 0;
     for _ in 0..1000 {
         let mut probe = None;
         while let Some(output) = core.pop_output() {
             if let Output::Send {
-                to: Id(2),
+                to: NodeId(2),
                 message: Message::Append(append),
             } = output
             {
@@ -337,7 +322,7 @@ fn a_follower_behind_a_compacted_log_is_not_probed_for_ever() {
             round: 0,
             outcome,
         };
-        core.receive(1, Id(2), &reply, &[], &OneByteEach);
+        core.receive(1, NodeId(2), &reply, &[], &OneByteEach);
     }
     assert!(probes < 20, "{probes} appends that cannot match");
 }

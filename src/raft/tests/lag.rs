@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::cluster::{Cluster, Envelope, config};
 use crate::raft::log::LogId;
-use crate::raft::{Core, CoreConfig, Id, Lags, Membership, Message, Sample};
+use crate::raft::tests::node_id;
+use crate::raft::{Core, CoreConfig, Lags, Membership, Message, Sample};
+use crate::types::NodeId;
 
 /// The election timeout of [`config`].
 const TIMEOUT_MS: u64 = 100;
@@ -20,13 +22,13 @@ struct Lagging {
     /// The node whose program has reported a stall.
     stalled: Option<u64>,
     /// The hosts that call themselves slow.
-    slow: Vec<Id>,
+    slow: Vec<NodeId>,
 }
 
 impl Lagging {
     fn new(config: CoreConfig, lag_ms: [u64; 3]) -> Self {
         let membership = Membership {
-            voters: IDS.map(Id).into(),
+            voters: IDS.map(node_id).into(),
             ..Membership::default()
         };
         let mut group = Self {
@@ -57,7 +59,7 @@ impl Lagging {
         let lag_us = |id: u64| lag_ms[id as usize - 1] * 1000;
         for id in IDS {
             let peers = alive.iter().filter(|peer| **peer != id);
-            let peers = peers.map(|&peer| (Id(peer), lag_us(peer))).collect();
+            let peers = peers.map(|&peer| (node_id(peer), lag_us(peer))).collect();
             let lags = Arc::new(Lags {
                 own_us: lag_us(id),
                 peers,
@@ -118,9 +120,9 @@ impl Lagging {
                 core.check_fitness(now_us, sample);
                 if let Some((leader, delays)) = core.due_report() {
                     cluster
-                        .input(leader.0)
+                        .input(leader.to_u64())
                         .0
-                        .peer_delays(now_us, Id(id), delays);
+                        .peer_delays(now_us, node_id(id), delays);
                 }
             }
         }
@@ -309,7 +311,7 @@ fn a_leader_that_lags_alone_is_replaced_after_the_usual_timeout() {
         let others_ms = seed % 2 * 30;
         let lag_ms = [800, others_ms, others_ms];
         let mut group = Lagging::new(CoreConfig { seed, ..config() }, lag_ms);
-        group.slow = vec![Id(1)];
+        group.slow = vec![NodeId(1)];
         group.announce(lag_ms, &IDS);
         let took_ms = group.until(|group| [2, 3].iter().any(|id| group.core(*id).is_leader()));
         // That leaves time for a split vote, in which no candidate waits for the slow voter.
@@ -336,7 +338,7 @@ fn a_lagging_leader_stays_if_every_quorum_needs_a_lagging_host() {
     let mut group = Lagging::new(config(), [600, 0, 0]);
     group.cluster.crash(3, 0);
     group.is_lost = |it| it.to == 3;
-    group.slow = vec![Id(1)];
+    group.slow = vec![NodeId(1)];
     group.announce([600, 0, 0], &[1, 2]);
     group.run(9 * TIMEOUT_MS); // After its trial it hands over.
     assert!(!group.has_campaigned());
@@ -357,8 +359,8 @@ fn a_stalled_program_hands_over_under_any_lag_and_gets_nothing_back() {
         group.run(TIMEOUT_MS + 6 * max_lag_ms);
         let leader = group.core(leads(&group).expect("the successor stays"));
         assert_eq!(
-            leader.stalled_successor(Some(Id(1))),
-            Some(Id(1)),
+            leader.stalled_successor(Some(NodeId(1))),
+            Some(NodeId(1)),
             "{lag_ms:?}"
         );
     }
@@ -369,11 +371,11 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
     let mut group = Lagging::new(config(), [0; 3]);
     let lags = Lags {
         own_us: 0,
-        peers: vec![(Id(2), 0), (Id(3), 0)],
-        slow: vec![Id(2)],
+        peers: vec![(NodeId(2), 0), (NodeId(3), 0)],
+        slow: vec![NodeId(2)],
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
-    let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(Id(id)));
+    let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(node_id(id)));
     assert_eq!(is_fit, [false, true]);
 }
 
@@ -381,7 +383,7 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
 fn ask_for_vote(group: &mut Lagging, last_index: u64) {
     group.cluster.call(2, |core, _, _| {
         core.on_vote(
-            Id(3),
+            NodeId(3),
             2,
             false,
             LogId {
@@ -399,8 +401,8 @@ fn a_leader_on_a_slow_host_does_not_keep_its_followers_from_voting() {
         let mut group = Lagging::new(config(), [0; 3]);
         let lags = Lags {
             own_us: 0,
-            peers: vec![(Id(1), 0), (Id(3), 0)],
-            slow: slow.into_iter().map(Id).collect(),
+            peers: vec![(NodeId(1), 0), (NodeId(3), 0)],
+            slow: slow.into_iter().map(node_id).collect(),
         };
         group.cluster.input(2).0.set_lags(Some(Arc::new(lags)));
         ask_for_vote(&mut group, 9);

@@ -18,8 +18,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use self::world::{Kind, World};
 use super::cluster::{Cluster, Node, config};
 use crate::raft::rng::Rng;
-use crate::raft::tests::ids;
-use crate::raft::{CoreConfig, Id, Membership, lease_duration_us};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{CoreConfig, Membership, lease_duration_us};
 
 const ELECTION_US: u64 = 100_000;
 const HEARTBEAT_US: u64 = 20_000;
@@ -62,7 +62,11 @@ fn world(seed: u64, is_traced: bool) -> World {
     let mut founding = Membership::of_voters(ids(1..=voters));
     (founding.outgoing, founding.learners) = (ids(outgoing), ids(learners));
     let has_changes = seed / 10 % 2 == 1;
-    let Id(last) = founding.members().max().expect("a group has members");
+    let last = founding
+        .members()
+        .max()
+        .expect("a group has members")
+        .to_u64();
     let joining = Vec::from_iter((last + 1..=last + 2).filter(|_| has_changes));
     let config = CoreConfig {
         election_timeout_us: ELECTION_US,
@@ -141,13 +145,13 @@ impl World {
 
     fn members_of(&self, leader: u64) -> impl Iterator<Item = &Node> {
         let (_, members) = self.cluster.node(leader).core().membership();
-        members.members().map(|id| self.cluster.node(id.0))
+        members.members().map(|id| self.cluster.node(id.to_u64()))
     }
 
     /// The leader that every member follows.
     fn leader(&self) -> Option<u64> {
         let leader = self.cluster.leader()?;
-        let follows = |node: &Node| node.core().leader() == Some(Id(leader));
+        let follows = |node: &Node| node.core().leader() == Some(node_id(leader));
         self.members_of(leader).all(follows).then_some(leader)
     }
 
@@ -169,9 +173,9 @@ impl World {
         let asks_members = |(id, node): (&u64, &Node)| {
             let (_, known) = self.cluster.membership_after(&node.log);
             let knows_member = members.members().any(|member| known.is_voter(member));
-            !members.has(Id(*id)) && node.core().may_campaign() && knows_member
+            !members.has(node_id(*id)) && node.core().may_campaign() && knows_member
         };
-        let is_over = !self.has_changes || !members.is_joint() && members.is_voter(Id(leader));
+        let is_over = !self.has_changes || !members.is_joint() && members.is_voter(node_id(leader));
         is_over && !self.cluster.nodes.iter().any(asks_members)
     }
 }

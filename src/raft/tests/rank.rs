@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::cluster::{Cluster, config};
 use super::ids;
-use crate::raft::{CoreConfig, Id, Lags, Membership, Message};
+use crate::raft::tests::node_id;
+use crate::raft::{CoreConfig, Lags, Membership, Message};
+use crate::types::NodeId;
 
 /// Voters with these priorities, from node 1 on.
 fn voters(priorities: &[u16]) -> Membership {
@@ -65,7 +67,7 @@ fn set_slow(cluster: &mut Cluster, slow: &[u64]) {
         let peers = cluster.ids().into_iter().filter(|peer| *peer != id);
         let lags = Lags {
             own_us: 0,
-            peers: peers.map(|peer| (Id(peer), 0)).collect(),
+            peers: peers.map(|peer| (node_id(peer), 0)).collect(),
             slow: ids(slow.iter().copied()),
         };
         cluster.call(id, |core, now_us, _| {
@@ -201,7 +203,7 @@ fn a_member_that_was_added_later_counts_as_down_until_it_connects() {
     };
     cluster.change(leader, &members, None).expect("it leads");
     run(&mut cluster, 2);
-    assert!((1..=3).all(|id| !cluster.node(id).core().is_connected(Id(4))));
+    assert!((1..=3).all(|id| !cluster.node(id).core().is_connected(NodeId(4))));
     (1..=3).for_each(|id| cluster.peer_up(id, 4));
     run(&mut cluster, 2);
     let members = voters(&[10, 10, 10, 100]);

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster::{Cluster, Envelope, config};
-use crate::raft::tests::ids;
-use crate::raft::{CoreConfig, Id, Membership, Message};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{CoreConfig, Membership, Message};
+use crate::types::NodeId;
 
 /// The election timeout of [`config`].
 const TIMEOUT_MS: u64 = 100;
@@ -25,7 +26,7 @@ struct Timed {
 impl Timed {
     fn new(seed: u64, round_trip_ms: u64, flush_ms: &[u64]) -> Self {
         let membership = Membership {
-            voters: (1..=flush_ms.len() as u64).map(Id).collect(),
+            voters: (1..=flush_ms.len() as u64).map(node_id).collect(),
             ..Membership::default()
         };
         let mut group = Self {
@@ -177,9 +178,9 @@ fn a_leader_stays_while_its_heartbeats_wait_behind_a_long_frame() {
     for ms in 0..10 * TIMEOUT_MS {
         group.cluster.net.retain(|envelope| envelope.from != 1);
         for id in [2, 3].into_iter().filter(|_| ms % 20 == 0) {
-            group
-                .cluster
-                .call(id, |core, now_us, _| core.peer_sending(now_us, Id(1), 7));
+            group.cluster.call(id, |core, now_us, _| {
+                core.peer_sending(now_us, NodeId(1), 7)
+            });
         }
         group.step();
         assert_eq!(group.cluster.leader(), Some(1));
@@ -220,7 +221,7 @@ fn the_long_frames_of_other_groups_do_not_stand_for_a_silent_leader() {
     for frame in 0..20 {
         for id in [2, 3] {
             group.cluster.call(id, |core, now_us, _| {
-                core.peer_sending(now_us, Id(1), frame)
+                core.peer_sending(now_us, NodeId(1), frame)
             });
         }
         group.run(20);
@@ -232,7 +233,7 @@ fn the_long_frames_of_other_groups_do_not_stand_for_a_silent_leader() {
 fn the_read_of_an_open_seat_needs_a_confirmation() {
     let mut group = Timed::new(1, 0, &[0; 3]);
     group.cluster.call(1, |core, now_us, _| {
-        core.read_with_confirmation(now_us, Id(2), 1, 7)
+        core.read_with_confirmation(now_us, NodeId(2), 1, 7)
     });
     let is_confirmation = |it: &Envelope| matches!(it.message, Message::Heartbeat { round: 1, .. });
     assert!(group.cluster.net.len() == 2 && group.cluster.net.iter().all(is_confirmation));
@@ -254,7 +255,7 @@ fn a_new_connection_ends_the_wait_for_a_grown_timeout() {
 #[test]
 fn a_follower_that_leaves_the_campaign_to_others_fails_its_reads() {
     let membership = Membership {
-        priorities: vec![(Id(2), 0)],
+        priorities: vec![(NodeId(2), 0)],
         ..Membership::of_voters(ids([1, 2, 3]))
     };
     let mut group = Timed::new(1, 0, &[0, 0, 0]);
@@ -268,5 +269,5 @@ fn a_follower_that_leaves_the_campaign_to_others_fails_its_reads() {
     group.cluster.now_us += 2 * TIMEOUT_MS * 1000;
     group.cluster.tick(2);
     let core = group.cluster.node(2).core();
-    assert_eq!((core.reads.len(), core.leader()), (0, Some(Id(1))));
+    assert_eq!((core.reads.len(), core.leader()), (0, Some(NodeId(1))));
 }

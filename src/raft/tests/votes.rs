@@ -2,8 +2,9 @@
 
 use super::cluster::config;
 use super::exact::NoSizes;
-use crate::raft::tests::ids;
-use crate::raft::{Append, Core, Id, InitialState, Membership, Message, Output};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{Append, Core, InitialState, Membership, Message, Output};
+use crate::types::NodeId;
 
 fn initial(
     term: u64,
@@ -13,7 +14,7 @@ fn initial(
 ) -> InitialState {
     InitialState {
         term,
-        vote: vote.map(Id),
+        vote: vote.map(node_id),
         base_index: 0,
         base_term: 0,
         term_spans,
@@ -29,7 +30,7 @@ fn initial(
 
 fn started(initial: InitialState) -> Core {
     let mut config = config();
-    config.id = Id(1);
+    config.id = NodeId(1);
     super::connected(Core::new(config, initial, 0))
 }
 
@@ -63,7 +64,7 @@ fn a_candidate_must_have_all_entries_known_to_be_committed() {
             last_term: 5,
             transfer: None,
         };
-        core.receive(1, Id(2), &request, &[], &NoSizes);
+        core.receive(1, NodeId(2), &request, &[], &NoSizes);
         let granted = outputs(&mut core).iter().any(|output| {
             matches!(output, Output::Send { message: Message::VoteReply { granted, .. }, .. } if *granted)
         });
@@ -75,7 +76,7 @@ fn a_candidate_must_have_all_entries_known_to_be_committed() {
     let (term, pre, granted) = (6, true, true);
     core.receive(
         1,
-        Id(2),
+        NodeId(2),
         &Message::VoteReply { term, pre, granted },
         &[],
         &NoSizes,
@@ -109,7 +110,7 @@ fn grants(mine: (u64, u64), theirs: (u64, u64), pre: bool) -> bool {
         last_term,
         transfer: None,
     };
-    core.receive(1, Id(2), &request, &[], &NoSizes);
+    core.receive(1, NodeId(2), &request, &[], &NoSizes);
     let granted: Vec<bool> = outputs(&mut core)
         .iter()
         .filter_map(|output| match output {
@@ -162,7 +163,7 @@ fn a_refused_vote_does_not_reset_the_timer() {
             last_term: 1,
             transfer: None,
         };
-        core.receive(50_000, Id(2), &request, &[], &NoSizes);
+        core.receive(50_000, NodeId(2), &request, &[], &NoSizes);
     }
     assert_eq!((core.term(), core.next_deadline()), (19, before));
     let request = Message::Vote {
@@ -172,7 +173,7 @@ fn a_refused_vote_does_not_reset_the_timer() {
         last_term: 5,
         transfer: None,
     };
-    core.receive(99_000, Id(2), &request, &[], &NoSizes);
+    core.receive(99_000, NodeId(2), &request, &[], &NoSizes);
     assert!(core.next_deadline() >= 199_000, "a granted vote resets it");
 }
 
@@ -180,7 +181,7 @@ fn a_refused_vote_does_not_reset_the_timer() {
 #[test]
 fn a_node_that_granted_a_lease_does_not_vote() {
     let mut config = config();
-    (config.id, config.lease_us) = (Id(1), Some(95_000));
+    (config.id, config.lease_us) = (NodeId(1), Some(95_000));
     let timeout_us = config.election_timeout_us;
     let mut core = Core::new(config, initial(5, None, vec![(5, 1)], 1), 0);
     let request = Message::LeaseRequest {
@@ -196,23 +197,35 @@ fn a_node_that_granted_a_lease_does_not_vote() {
         transfer: None,
     };
     // A node does not vote for an election timeout after its start.
-    core.receive(timeout_us - 1, Id(2), &candidate(false), &[], &NoSizes);
+    core.receive(timeout_us - 1, NodeId(2), &candidate(false), &[], &NoSizes);
     assert_eq!(outputs(&mut core), []);
     core.observe_clock(timeout_us + 30);
-    core.receive(timeout_us, Id(3), &request, &[], &NoSizes);
+    core.receive(timeout_us, NodeId(3), &request, &[], &NoSizes);
     let sent = outputs(&mut core);
     let grant = Output::Send {
-        to: Id(3),
+        to: NodeId(3),
         message: Message::LeaseGrant { term: 5, number: 1 },
     };
     assert!(sent.contains(&grant), "{sent:?}");
     // Stickiness ends with the connection.
-    core.peer_down(timeout_us, Id(3));
+    core.peer_down(timeout_us, NodeId(3));
     for pre in [true, false] {
-        core.receive(2 * timeout_us + 29, Id(2), &candidate(pre), &[], &NoSizes);
+        core.receive(
+            2 * timeout_us + 29,
+            NodeId(2),
+            &candidate(pre),
+            &[],
+            &NoSizes,
+        );
         assert_eq!((outputs(&mut core), core.term()), (vec![], 5), "pre={pre}");
     }
-    core.receive(2 * timeout_us + 30, Id(2), &candidate(false), &[], &NoSizes);
+    core.receive(
+        2 * timeout_us + 30,
+        NodeId(2),
+        &candidate(false),
+        &[],
+        &NoSizes,
+    );
     assert_eq!(core.term(), 6, "the grant is over");
 }
 
@@ -222,14 +235,14 @@ fn a_node_that_granted_a_lease_does_not_vote() {
 fn no_lease_is_granted_that_would_outlast_a_restart() {
     for (lease_us, duration_us) in [(None, 1), (Some(95_000), 100_001), (Some(95_000), u64::MAX)] {
         let mut config = config();
-        (config.id, config.lease_us) = (Id(1), lease_us);
+        (config.id, config.lease_us) = (NodeId(1), lease_us);
         let mut core = Core::new(config, initial(5, None, vec![(5, 1)], 1), 0);
         let request = Message::LeaseRequest {
             term: 5,
             number: 1,
             duration_us,
         };
-        core.receive(1, Id(2), &request, &[], &NoSizes);
+        core.receive(1, NodeId(2), &request, &[], &NoSizes);
         let sent = outputs(&mut core);
         let is_grant = |output: &Output| {
             let message = match output {
@@ -241,7 +254,7 @@ fn no_lease_is_granted_that_would_outlast_a_restart() {
         assert!(!sent.iter().any(is_grant), "{lease_us:?} {duration_us}");
         assert_eq!(
             core.leader(),
-            Some(Id(2)),
+            Some(NodeId(2)),
             "it follows the leader all the same"
         );
     }
@@ -257,7 +270,7 @@ fn the_term_may_come_from_the_log() {
         "the vote was for term 2"
     );
     let core = started(initial(4, Some(3), vec![(1, 1), (4, 2)], 2));
-    assert_eq!((core.term(), core.vote()), (4, Some(Id(3))));
+    assert_eq!((core.term(), core.vote()), (4, Some(NodeId(3))));
 }
 
 /// Messages with the node's own id get no reply and change nothing (NATS efabcbf87).
@@ -271,13 +284,13 @@ fn messages_in_its_own_name_are_ignored() {
         last_term: 9,
         transfer: None,
     };
-    core.receive(1, Id(1), &request, &[], &NoSizes);
+    core.receive(1, NodeId(1), &request, &[], &NoSizes);
     let heartbeat = Message::Heartbeat {
         term: 9,
         commit: 9,
         round: 0,
     };
-    core.receive(1, Id(1), &heartbeat, &[], &NoSizes);
+    core.receive(1, NodeId(1), &heartbeat, &[], &NoSizes);
     assert_eq!(outputs(&mut core), []);
     assert_eq!((core.term(), core.leader()), (5, None));
 }
@@ -292,18 +305,18 @@ fn late_pre_votes_do_nothing() {
         round: 0,
     };
     core.campaign(&NoSizes);
-    core.receive(1, Id(2), &heartbeat, &[], &NoSizes);
+    core.receive(1, NodeId(2), &heartbeat, &[], &NoSizes);
     for from in [2, 3] {
         let refused = Message::VoteReply {
             term: 5,
             pre: true,
             granted: false,
         };
-        core.receive(1, Id(from), &refused, &[], &NoSizes);
+        core.receive(1, node_id(from), &refused, &[], &NoSizes);
     }
     assert_eq!(
         core.leader(),
-        Some(Id(2)),
+        Some(NodeId(2)),
         "refusals of an earlier pre-vote do not cost it its leader"
     );
     let granted = Message::VoteReply {
@@ -311,8 +324,8 @@ fn late_pre_votes_do_nothing() {
         pre: true,
         granted: true,
     };
-    core.receive(1, Id(3), &granted, &[], &NoSizes);
-    assert_eq!((core.term(), core.leader()), (5, Some(Id(2))));
+    core.receive(1, NodeId(3), &granted, &[], &NoSizes);
+    assert_eq!((core.term(), core.leader()), (5, Some(NodeId(2))));
 }
 
 /// A term has one leader: a message from a second one is ignored.
@@ -324,7 +337,7 @@ fn a_term_has_one_leader() {
         commit: 0,
         round: 0,
     };
-    core.receive(1, Id(2), &heartbeat, &[], &NoSizes);
+    core.receive(1, NodeId(2), &heartbeat, &[], &NoSizes);
     outputs(&mut core);
     let deadline = core.next_deadline();
     let other = Message::Heartbeat {
@@ -332,11 +345,11 @@ fn a_term_has_one_leader() {
         commit: 9,
         round: 0,
     };
-    core.receive(50_000, Id(3), &other, &[], &NoSizes);
+    core.receive(50_000, NodeId(3), &other, &[], &NoSizes);
     assert_eq!(outputs(&mut core), []);
     assert_eq!(
         (core.leader(), core.next_deadline()),
-        (Some(Id(2)), deadline)
+        (Some(NodeId(2)), deadline)
     );
 }
 
@@ -362,11 +375,11 @@ fn a_leader_of_an_earlier_term_learns_the_current_one() {
         },
     ] {
         let mut core = started(initial(5, None, vec![(5, 1)], 9));
-        core.receive(1, Id(2), &stale, &[], &NoSizes);
+        core.receive(1, NodeId(2), &stale, &[], &NoSizes);
         let replies = outputs(&mut core);
         let [
             Output::Send {
-                to: Id(2),
+                to: NodeId(2),
                 message: Message::HeartbeatReply { term: 5, .. },
             },
         ] = replies[..]

@@ -33,7 +33,7 @@ pub(in crate::runtime) fn open_log(
     options.replaces = config.group.rejoin_with_empty_dir;
     options.sync = config.host.flush != Flush::Never;
     options.on_complete = Some(Arc::new(move || append.wake()));
-    let (group, node) = (config.group.id, config.host.id.0.into());
+    let (group, node) = (config.group.id, config.host.id);
     let open = |cluster| Log::open(disk.clone(), options.clone(), cluster, group, node);
     let (log, recovered) = origin::open_log(config, cluster, open)?;
     service::check(config, machine, &recovered)?;

@@ -188,7 +188,7 @@ impl MemberStart {
 /// otherwise 0. Asks the resolver if they differ.
 pub(crate) fn alias(config: &Config, recovered: &Recovered) -> u32 {
     let (members, own) = (recovered.memberships().last(), &config.host.addr);
-    let seat = members.and_then(|it| it.member(config.host.id.0.into()));
+    let seat = members.and_then(|it| it.member(config.host.id));
     let resolve = |address: &str| Vec::from_iter(address.to_socket_addrs().into_iter().flatten());
     let is_alias = |seat: &&Member| {
         seat.has_confirmed_address() && seat.address != *own && {
@@ -236,16 +236,17 @@ fn set_command(address: &str, lines: &[Member]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::NodeId;
 
     #[test]
     fn the_advised_command_gives_a_learner_no_vote() {
         let learner = Member {
             voter: false,
             learner: true,
-            ..Member::voter(2, "b:2")
+            ..Member::voter(NodeId(2), "b:2")
         };
         assert_eq!(
-            set_command("a:1", &[Member::voter(1, "a:1"), learner]),
+            set_command("a:1", &[Member::voter(NodeId(1), "a:1"), learner]),
             "ringraft admin --peers a:1 set 1=a:1 2=b:2,learner"
         );
     }

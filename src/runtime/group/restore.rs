@@ -166,7 +166,7 @@ pub(crate) fn restore_state<D: Dir>(
     let (own, stamp) = opened.resumes;
     let (first, last) = (recovered.first_index, recovered.last_index);
     let in_force = recovered.memberships().last();
-    let (id, directory) = (config.host.id.0.into(), recovered.identity.incarnation);
+    let (id, directory) = (config.host.id, recovered.identity.incarnation);
     let is_alone = in_force.is_some_and(|one| one.votes_alone(id, directory));
     let reaches_log = |index: Index| index >= first - 1;
     // Without peers, a node applies only entries that are durable in its own log.

@@ -19,6 +19,7 @@ use crate::flow::links::rings::{
 use crate::flow::links::wakers::Wakers;
 use crate::flow::network;
 use crate::flow::side::transfer::{self, CHUNK_BYTES};
+use crate::types::NodeId;
 
 /// Slots of the rings that have no option of their own.
 #[derive(Clone, Copy, Debug)]
@@ -233,7 +234,10 @@ fn transfer_rings(
     let (request, requests) = ringbuf::ring(
         "snapshot_request",
         TRANSFER_SLOTS,
-        || SnapshotRequest::Send { to: 0, term: 0 },
+        || SnapshotRequest::Send {
+            to: NodeId::NONE,
+            term: 0,
+        },
         wakers.transfer.clone(),
     );
     // Ring 11, `send_transfer`: transfer → network. Full: the transfer waits.
@@ -256,7 +260,7 @@ fn transfer_rings(
     let (event, events) = ring_with_room(
         "transfer_event",
         TRANSFER_SLOTS,
-        || TransferEvent::Failed { to: 0 },
+        || TransferEvent::Failed { to: NodeId::NONE },
         (&wakers.transfer, &of_consensus.waker(bit::TRANSFER_EVENT)),
     );
     TransferRings {
@@ -332,7 +336,6 @@ mod tests {
     use super::*;
     use crate::flow::consensus::senders::BULK_ENTRY_ROOM;
     use crate::flow::network::backlog::max_waiting_bytes;
-    use crate::types::NodeId;
 
     #[test]
     fn each_valid_configuration_has_room_beyond_its_reserves() {

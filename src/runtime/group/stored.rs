@@ -55,7 +55,7 @@ impl StoredNode {
         let members = inspection.membership_in_force().map(members_of);
         let last = StartList::of_group(&path).unwrap_or_default();
         Some(Self {
-            id: NodeId::from_wide(identity.node_id),
+            id: identity.node_id,
             cluster: identity.cluster_id,
             has_entries: has_entries(&inspection),
             members: members.unwrap_or_default().list,
@@ -104,7 +104,7 @@ fn set_aside(
     former: &Path,
     removed: &Path,
 ) -> Result<(), StartError> {
-    let (root, id) = (&config.host.data_dir, u64::from(config.host.id.0));
+    let (root, id) = (&config.host.data_dir, config.host.id);
     let host = inspect::inspect_host(root).ok();
     let host = host.filter(|host| host.groups == [config.group.id] && host.damage.is_empty());
     let Some(stored) = host.as_ref().and_then(|host| host.host.value()) else {
@@ -136,7 +136,7 @@ fn set_aside(
         _ => return Ok(()),
     };
     let (node, group) = (config.host.id.0, config.group.id);
-    let before = stored.node_id;
+    let before = stored.node_id.0;
     tracing::info!(
         node,
         group,
@@ -150,7 +150,7 @@ fn set_aside(
 
 /// Refuses a directory with a named hold: the copy is another history, and lacks the log before the
 /// newest snapshot.
-fn check_no_holds(path: &Path, id: u64) -> Result<(), StartError> {
+fn check_no_holds(path: &Path, id: NodeId) -> Result<(), StartError> {
     let file = HoldsFile {
         dir: Disk::new(path),
         sync: false,
@@ -177,7 +177,7 @@ fn is_in_the_way(config: &Config, stored: &HostIdentity, members: &Membership) -
     };
     let mut lines = config.group.members.iter();
     let is_taken = lines.any(|line| line.id != config.host.id && line.addr == only.address);
-    only.id == stored.node_id && (is_taken || only.id != u64::from(config.host.id.0))
+    only.id == stored.node_id && (is_taken || only.id != config.host.id)
 }
 
 /// As at any start, a configuration without a cluster name leaves the directory in its recorded

@@ -5,11 +5,12 @@ use crate::flow::network::backlog::max_waiting_bytes;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::Process;
 use crate::sim::node::task::Task;
+use crate::types::NodeId;
 
 /// Checks the watermarks that a poll of `task` may have moved. `was_full`: the disk has been full
 /// while this process ran.
 pub(crate) fn positions(
-    node: u64,
+    node: NodeId,
     process: &mut Process,
     task: Task,
     was_full: bool,
@@ -82,7 +83,7 @@ fn check_compaction(compact: u64, process: &Process, was_full: bool) -> Result<(
 }
 
 /// Checks that everything queued in the node is within its limits.
-pub(crate) fn memory(node: u64, process: &Process, limits: &Config) -> CheckResult {
+pub(crate) fn memory(node: NodeId, process: &Process, limits: &Config) -> CheckResult {
     let fail = |what: &str, found: usize, most: usize| {
         violation(
             "bounded memory",

@@ -29,8 +29,8 @@ impl Subscriber {
     }
 
     /// Reads the events since the last call, and compares what they say with the core of node `id`.
-    pub(crate) fn check(&mut self, id: u64, shared: &Shared, core: &Core) -> CheckResult {
-        let (own, events) = (NodeId::from_wide(id), &shared.consensus.events);
+    pub(crate) fn check(&mut self, id: NodeId, shared: &Shared, core: &Core) -> CheckResult {
+        let (own, events) = (id, &shared.consensus.events);
         while let Some(kind) = events.read(&mut self.next) {
             let (begins, ends) = match kind {
                 EventKind::Leads { term } => (Some((own, term)), None),
@@ -59,7 +59,7 @@ impl Subscriber {
             }
             self.leader = begins;
         }
-        let leader = core.leader().map(|leader| (leader.node_id(), core.term()));
+        let leader = core.leader().map(|leader| (leader, core.term()));
         if self.leader != leader {
             let facts = format!(
                 "node {id} follows {leader:?}, by its events {:?}",

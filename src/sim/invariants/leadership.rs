@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::{Id, Membership};
+use crate::raft::Membership;
 use crate::sim::invariants::logs::LogModel;
 use crate::sim::invariants::{CheckResult, Violation, violation};
+use crate::types::NodeId;
 
 /// The elections and commits so far, as the nodes reported them.
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ pub(crate) struct NewCommit {
 /// A log as it counts towards a commit. A node may have several: after its disk has lost data, the
 /// node votes by its former log until it has healed.
 pub(crate) struct LogCopy<'a> {
-    pub(crate) id: u64,
+    pub(crate) id: NodeId,
     pub(crate) model: &'a LogModel,
     pub(crate) durable: u64,
 }
@@ -237,9 +238,9 @@ impl Leadership {
 
 /// Whether a majority of the voters counts, and one of the outgoing voters during a change. The
 /// product's own function (`raft/quorum.rs`) is among what this checks.
-fn is_quorum(members: &Membership, counts: impl Fn(u64) -> bool) -> bool {
-    let has_majority = |voters: &[Id]| {
-        let count = voters.iter().filter(|id| counts(id.0)).count();
+fn is_quorum(members: &Membership, counts: impl Fn(NodeId) -> bool) -> bool {
+    let has_majority = |voters: &[NodeId]| {
+        let count = voters.iter().filter(|id| counts(**id)).count();
         2 * count > voters.len()
     };
     has_majority(&members.voters)
@@ -253,13 +254,13 @@ mod tests {
     #[test]
     fn a_joint_quorum_has_both_majorities() {
         let members = Membership {
-            outgoing: [3, 4, 5].map(Id).into(),
-            ..Membership::of_voters([1, 2, 3].map(Id).into())
+            outgoing: [3, 4, 5].map(NodeId).into(),
+            ..Membership::of_voters([1, 2, 3].map(NodeId).into())
         };
-        let has = |ids: &[u64]| is_quorum(&members, |id| ids.contains(&id));
+        let has = |ids: &[u32]| is_quorum(&members, |id| ids.contains(&id.0));
         assert!(has(&[1, 3, 4]) && !has(&[1, 2]) && !has(&[4, 5]) && !has(&[1, 4]));
-        let four = Membership::of_voters([1, 2, 3, 4].map(Id).into());
-        assert!(is_quorum(&four, |id| id > 1));
-        assert!(!is_quorum(&four, |id| id > 2));
+        let four = Membership::of_voters([1, 2, 3, 4].map(NodeId).into());
+        assert!(is_quorum(&four, |id| id.0 > 1));
+        assert!(!is_quorum(&four, |id| id.0 > 2));
     }
 }

@@ -15,6 +15,7 @@ use crate::raft::Membership;
 use crate::sim::invariants::Violation;
 use crate::sim::invariants::leadership::Leadership;
 use crate::sim::invariants::logs::LogModel;
+use crate::types::NodeId;
 
 /// An entry, by its index and term.
 pub(crate) type EntryId = (u64, u64);
@@ -123,7 +124,7 @@ impl KnownMembers {
     pub(crate) fn lacks_seat(
         &self,
         leadership: &Leadership,
-        id: u64,
+        id: NodeId,
         rejoined_with: Option<u64>,
     ) -> bool {
         let (committed, _) = self.committed(leadership);
@@ -221,15 +222,14 @@ pub(crate) fn is_same(one: &Membership, other: &Membership) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Id;
 
-    fn voters(ids: &[u64]) -> Membership {
-        Membership::of_voters(ids.iter().copied().map(Id).collect())
+    fn voters(ids: &[u32]) -> Membership {
+        Membership::of_voters(ids.iter().copied().map(NodeId).collect())
     }
 
-    fn joint(to: &[u64], from: &[u64]) -> Membership {
+    fn joint(to: &[u32], from: &[u32]) -> Membership {
         Membership {
-            outgoing: from.iter().copied().map(Id).collect(),
+            outgoing: from.iter().copied().map(NodeId).collect(),
             ..voters(to)
         }
     }

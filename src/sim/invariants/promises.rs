@@ -10,6 +10,7 @@ use crate::raft::{Message, Outcome};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::network::SimNetwork;
 use crate::sim::node::Process;
+use crate::types::NodeId;
 
 /// The durable state of a node.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +39,12 @@ pub(crate) fn check_sent(
         last: durable.durable,
         last_term: term_of(durable.durable).unwrap_or(0),
     };
-    let by = process.shared.identity.id.0.into();
-    sent.try_for_each(|promise| check(by, promise.to as u64 + 1, &promise.message, disk))
+    let by = process.shared.identity.id;
+    sent.try_for_each(|promise| check(by, promise.to, &promise.message, disk))
 }
 
 /// Checks a message from node `by` to node `to`.
-fn check(by: u64, to: u64, message: &Message, disk: OnDisk) -> CheckResult {
+fn check(by: NodeId, to: NodeId, message: &Message, disk: OnDisk) -> CheckResult {
     let (on_disk, term) = (disk.vote.term.max(disk.last_term), message.term());
     if let Message::Vote { pre: true, .. }
     | Message::VoteReply {
@@ -89,7 +90,7 @@ fn check(by: u64, to: u64, message: &Message, disk: OnDisk) -> CheckResult {
 mod tests {
     use super::*;
 
-    fn disk(term: u64, voted_for: Option<u64>, last: u64) -> OnDisk {
+    fn disk(term: u64, voted_for: Option<NodeId>, last: u64) -> OnDisk {
         OnDisk {
             vote: Vote { term, voted_for },
             last,
@@ -104,17 +105,20 @@ mod tests {
             pre: false,
             granted: true,
         };
-        check(1, 2, &granted, disk(3, Some(2), 0)).expect("on disk");
-        check(1, 2, &granted, disk(4, None, 0)).expect("of an earlier term");
-        check(1, 2, &granted, disk(3, None, 0)).expect_err("no vote on disk");
-        check(1, 2, &granted, disk(3, Some(3), 0)).expect_err("a vote for another candidate");
-        check(1, 2, &granted, disk(2, Some(2), 0)).expect_err("an earlier term");
+        check(NodeId(1), NodeId(2), &granted, disk(3, Some(NodeId(2)), 0)).expect("on disk");
+        check(NodeId(1), NodeId(2), &granted, disk(4, None, 0)).expect("of an earlier term");
+        check(NodeId(1), NodeId(2), &granted, disk(3, None, 0)).expect_err("no vote on disk");
+        check(NodeId(1), NodeId(2), &granted, disk(3, Some(NodeId(3)), 0))
+            .expect_err("a vote for another candidate");
+        check(NodeId(1), NodeId(2), &granted, disk(2, Some(NodeId(2)), 0))
+            .expect_err("an earlier term");
         let matched = Message::AppendReply {
             term: 3,
             round: 0,
             outcome: Outcome::Matched { index: 5 },
         };
-        check(1, 2, &matched, disk(3, None, 5)).expect("on disk");
-        check(1, 2, &matched, disk(3, None, 4)).expect_err("written but not durable");
+        check(NodeId(1), NodeId(2), &matched, disk(3, None, 5)).expect("on disk");
+        check(NodeId(1), NodeId(2), &matched, disk(3, None, 4))
+            .expect_err("written but not durable");
     }
 }

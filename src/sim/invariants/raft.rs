@@ -6,7 +6,7 @@
 //! log; a commit is compared with all logs at that moment; a message is compared with the sender's
 //! disk when it is sent.
 
-use crate::raft::{Id, Membership};
+use crate::raft::Membership;
 use crate::sim::invariants::leadership::{Leadership, LogCopy, NewCommit};
 use crate::sim::invariants::logs::{EntryRegistry, Followed, LogModel};
 use crate::sim::invariants::members::{ChangeKind, EntryId, KnownMembers};
@@ -16,6 +16,7 @@ use crate::sim::network::SimNetwork;
 use crate::sim::node::Process;
 use crate::sim::node::task::Task;
 use crate::status::Role;
+use crate::types::NodeId;
 
 /// The facts on which all nodes of a history must agree.
 #[derive(Debug)]
@@ -46,7 +47,7 @@ pub(crate) struct Findings {
 impl RaftChecks {
     /// The history of a group that the nodes 1 to `founders` found.
     pub(crate) fn new(founders: usize) -> Self {
-        let members = Membership::of_voters((1..=founders as u64).map(Id).collect());
+        let members = Membership::of_voters((1..=founders as u32).map(NodeId).collect());
         Self::after((0, 0), members)
     }
 
@@ -71,7 +72,7 @@ impl RaftChecks {
         node: &mut SeenNode,
         process: &Process,
     ) -> CheckResult {
-        node.begin_process(host, process.shared.identity.id.0.into());
+        node.begin_process(host, process.shared.identity.id);
         let durable = std::mem::replace(&mut node.durable, process.durable());
         let cut = self.read_log(node, process)?.cut;
         if let Some(cut) = cut.filter(|(index, _)| *index <= durable) {
@@ -188,7 +189,7 @@ impl RaftChecks {
         let mut known = known.chain([core.membership().1]);
         if !matches!(role, Role::Candidate | Role::Leader)
             || !is_written
-            || known.any(|members| members.is_voter(Id(node.id)))
+            || known.any(|members| members.is_voter(node.id))
         {
             return Ok(());
         }

@@ -3,13 +3,14 @@
 use crate::sim::invariants::leadership::LogCopy;
 use crate::sim::invariants::logs::LogModel;
 use crate::status::Role;
+use crate::types::NodeId;
 
 /// A node at its last check. This state belongs to the node's directory, and outlasts a process.
 #[derive(Clone, Debug)]
 pub(crate) struct SeenNode {
     /// The node's place in the simulation, from 0. Violations count from 1.
     pub(super) host: usize,
-    pub(super) id: u64,
+    pub(super) id: NodeId,
     pub(crate) log: LogModel,
     /// The log's end and `durable_write` when `log` was last read.
     pub(super) version: (u64, u64),
@@ -34,7 +35,7 @@ impl Default for SeenNode {
     fn default() -> Self {
         Self {
             host: 0,
-            id: 0,
+            id: NodeId::NONE,
             log: LogModel::default(),
             version: (0, 0),
             durable: 0,
@@ -47,7 +48,7 @@ impl Default for SeenNode {
 
 impl SeenNode {
     /// A process has started with the node's directory.
-    pub(crate) fn begin_process(&mut self, host: usize, id: u64) {
+    pub(crate) fn begin_process(&mut self, host: usize, id: NodeId) {
         self.end_process();
         self.host = host;
         self.id = id;

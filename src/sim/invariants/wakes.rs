@@ -21,6 +21,7 @@ use crate::runtime::scheduler::{Agent, Groups, Part};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
+use crate::types::NodeId;
 
 /// The stages that have a thread of their own under `Threads::PerStage`, and whether they are
 /// background stages.
@@ -298,7 +299,7 @@ impl Threads {
     /// stage work.
     pub(crate) fn check(
         &mut self,
-        (number, id): (usize, u64),
+        (number, id): (usize, NodeId),
         (task, work): (Task, usize),
         now_us: u64,
         chosen: &mut Chosen,
@@ -341,7 +342,7 @@ impl Threads {
     /// Checks that the threads poll the stages of a node whose time has come.
     pub(crate) fn check_timers(
         &mut self,
-        id: u64,
+        id: NodeId,
         now_us: u64,
         chosen: &Chosen,
         mut stages: AllStages<'_>,

@@ -26,7 +26,7 @@ use crate::state_machine::version::upgrade;
 use crate::state_machine::{
     Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, End, Entry, Lend, StateMachine,
 };
-use crate::types::{Index, StateDigest, Term};
+use crate::types::{Index, NodeId, StateDigest, Term};
 
 /// The number of the operation in front of each command.
 const OP_BYTES: usize = 8;
@@ -37,7 +37,7 @@ pub(crate) type Invariant<M> = Arc<dyn Fn(&M) -> Result<(), String> + Send + Syn
 /// The environment that a simulated node gives to its state machine.
 pub(crate) struct Surroundings {
     /// The id of the node.
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// Makes the next command panic.
     pub(crate) panics: Arc<AtomicBool>,
     pub(crate) reference: SharedReference,

@@ -30,7 +30,7 @@ use crate::state_machine::{
     Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, End, Entry, Kind, Lend,
     StateMachine,
 };
-use crate::types::{Index, StateDigest, Term};
+use crate::types::{Index, NodeId, StateDigest, Term};
 use crate::util::clock::micros;
 
 /// One node's state machine, for one process.
@@ -77,7 +77,7 @@ impl MachineDisk {
 
 /// Compares applied entries with the reference history.
 struct Recorder {
-    node: u64,
+    node: NodeId,
     leads: Option<Term>,
     reference: SharedReference,
     has_sessions: bool,
@@ -95,7 +95,7 @@ struct Recorder {
 impl RecordingMachine {
     /// `starts`: how often the node has run before.
     pub(crate) fn new(
-        (node, starts): (u64, u64),
+        (node, starts): (NodeId, u64),
         workload: &Workload,
         panics: Arc<AtomicBool>,
         reference: SharedReference,

@@ -208,7 +208,7 @@ impl ReferenceHistory {
     /// `restored`.
     pub(crate) fn check_repeated_answer(
         &mut self,
-        node: u64,
+        node: NodeId,
         op: u64,
         answer: u64,
         restored: Index,
@@ -228,7 +228,7 @@ impl ReferenceHistory {
     }
 
     /// A node has written a snapshot of `index`. All nodes must write the same bytes.
-    pub(crate) fn check_snapshot(&mut self, node: u64, index: Index, digest: u64) {
+    pub(crate) fn check_snapshot(&mut self, node: NodeId, index: Index, digest: u64) {
         let first = *self.check_snapshot.entry(index).or_insert(digest);
         if first != digest {
             self.report(format!(
@@ -277,7 +277,7 @@ impl ReferenceHistory {
     }
 
     /// A node's state machine did not get `index`.
-    pub(crate) fn check_skipped(&mut self, node: u64, index: Index) {
+    pub(crate) fn check_skipped(&mut self, node: NodeId, index: Index) {
         if let Some(found) = self.entry(index) {
             if found.op != SKIPPED {
                 let found = *found;
@@ -353,7 +353,7 @@ impl ReferenceHistory {
         }
     }
 
-    pub(crate) fn apply(&mut self, node: u64, index: Index, entry: Applied) {
+    pub(crate) fn apply(&mut self, node: NodeId, index: Index, entry: Applied) {
         if let Some(found) = self.entry(index) {
             if *found != entry {
                 let found = *found;
@@ -485,8 +485,8 @@ mod tests {
         reference.begin();
         reference.begin();
         reference.expect_skipped();
-        reference.apply(1, 1, entry(0, 1));
-        reference.check_skipped(1, 2);
+        reference.apply(NodeId(1), 1, entry(0, 1));
+        reference.check_skipped(NodeId(1), 2);
         assert_eq!(reference.violation, None);
         assert_eq!((reference.value_at(2), reference.value_at(3)), (1, 1));
         reference
@@ -495,25 +495,25 @@ mod tests {
     #[test]
     fn an_entry_applied_by_one_node_and_skipped_by_another_is_found() {
         for wrong in [
-            |reference: &mut ReferenceHistory| reference.check_skipped(2, 1),
-            |reference: &mut ReferenceHistory| reference.apply(2, 2, entry(1, 2)),
+            |reference: &mut ReferenceHistory| reference.check_skipped(NodeId(2), 1),
+            |reference: &mut ReferenceHistory| reference.apply(NodeId(2), 2, entry(1, 2)),
             // There was only one query.
-            |reference: &mut ReferenceHistory| reference.check_skipped(1, 3),
+            |reference: &mut ReferenceHistory| reference.check_skipped(NodeId(1), 3),
         ] {
             let mut reference = reference();
             wrong(&mut reference);
             assert!(reference.violation.is_some());
         }
         let mut reference = reference();
-        reference.check_skipped(2, 2);
-        reference.apply(2, 3, entry(1, 2));
+        reference.check_skipped(NodeId(2), 2);
+        reference.apply(NodeId(2), 3, entry(1, 2));
         assert_eq!(reference.violation, None);
     }
 
     #[test]
     fn an_operation_applied_twice_and_a_changed_answer_are_found() {
         let mut reference = reference();
-        reference.apply(1, 3, entry(1, 2));
+        reference.apply(NodeId(1), 3, entry(1, 2));
         // Request 2 is a retry of operation 1.
         let again = reference.begin();
         let retry = |applied_op, answer| Applied {
@@ -521,22 +521,22 @@ mod tests {
             answer,
             ..entry(again, 2)
         };
-        reference.check_repeated_answer(1, 1, 0, 0);
-        reference.apply(1, 4, retry(None, 0));
+        reference.check_repeated_answer(NodeId(1), 1, 0, 0);
+        reference.apply(NodeId(1), 4, retry(None, 0));
         assert_eq!(
             (reference.violation.take(), reference.index_of(1)),
             (None, Some(3))
         );
         assert_eq!(reference.repeated_from_snapshots, 0);
-        reference.check_repeated_answer(2, 1, 0, 3);
+        reference.check_repeated_answer(NodeId(2), 1, 0, 3);
         assert_eq!(reference.repeated_from_snapshots, 1, "it took effect at 3");
         let wrongs: [fn(&mut ReferenceHistory, Applied); 5] = [
-            |reference, entry| reference.apply(2, 4, entry),
-            |reference, _| reference.check_repeated_answer(2, 1, 7, 0),
-            |reference, _| reference.check_repeated_answer(2, 2, 0, 0),
+            |reference, entry| reference.apply(NodeId(2), 4, entry),
+            |reference, _| reference.check_repeated_answer(NodeId(2), 1, 7, 0),
+            |reference, _| reference.check_repeated_answer(NodeId(2), 2, 0, 0),
             |reference, entry| {
                 let third = reference.begin();
-                reference.apply(1, 5, Applied { op: third, ..entry });
+                reference.apply(NodeId(1), 5, Applied { op: third, ..entry });
             },
             // A request about a session that no client sent.
             |reference, entry| {
@@ -545,7 +545,7 @@ mod tests {
                     applied_op: None,
                     ..entry
                 };
-                reference.apply(1, 6, about);
+                reference.apply(NodeId(1), 6, about);
             },
         ];
         for (number, wrong) in wrongs.iter().enumerate() {
@@ -558,10 +558,10 @@ mod tests {
     fn different_snapshots_of_one_index_are_found() {
         let mut reference = reference();
         for (node, index, bytes) in [(1, 2, 7), (2, 2, 7), (3, 1, 8)] {
-            reference.check_snapshot(node, index, bytes);
+            reference.check_snapshot(NodeId(node), index, bytes);
             assert_eq!(reference.violation, None);
         }
-        reference.check_snapshot(3, 2, 8);
+        reference.check_snapshot(NodeId(3), 2, 8);
         assert!(reference.violation.is_some());
     }
 
@@ -572,8 +572,8 @@ mod tests {
             wrote: Some((1, value)),
             ..entry(1, 2)
         };
-        reference.apply(1, 3, wrote(7));
-        reference.apply(1, 4, wrote(8));
+        reference.apply(NodeId(1), 3, wrote(7));
+        reference.apply(NodeId(1), 4, wrote(8));
         let found = [2, 3, 4, 9].map(|index| reference.register_at(1, index));
         assert_eq!(found, [None, Some(7), Some(8), Some(8)]);
         assert_eq!(reference.register_at(0, 9), None);

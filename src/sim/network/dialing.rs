@@ -12,6 +12,7 @@ use net::Refusal;
 use storage::Membership;
 
 use crate::sim::network::State;
+use crate::types::NodeId;
 
 /// For so many stall timeouts a peer that has only introduced itself is dialed after its connection
 /// was lost.
@@ -58,16 +59,16 @@ impl Peer {
 }
 
 /// A process that listens.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Endpoint {
-    id: u64,
+    id: NodeId,
     address: String,
     nonce: u64,
     cluster: u64,
     note: Vec<u8>,
-    peers: BTreeMap<u64, Peer>,
+    peers: BTreeMap<NodeId, Peer>,
     /// Each with its time of arrival, and the id of the peer.
-    rejections: VecDeque<(u64, u64, Rejection)>,
+    rejections: VecDeque<(u64, NodeId, Rejection)>,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +82,7 @@ pub(super) struct Dialing {
 /// The operations that a process calls.
 impl State {
     /// A process accepts connections from now on, if it does not yet.
-    pub(crate) fn listen(&mut self, host: usize, id: u64, address: &str, cluster: u64) {
+    pub(crate) fn listen(&mut self, host: usize, id: NodeId, address: &str, cluster: u64) {
         self.host_started(host);
         self.seq += 1;
         self.ids[host] = id;
@@ -90,7 +91,9 @@ impl State {
             address: address.to_owned(),
             nonce: self.seq,
             cluster,
-            ..Endpoint::default()
+            note: Vec::new(),
+            peers: BTreeMap::new(),
+            rejections: VecDeque::new(),
         };
         self.dialing.endpoints.entry(host).or_insert(endpoint);
     }
@@ -132,7 +135,7 @@ impl State {
         }
     }
 
-    pub(crate) fn contest(&mut self, host: usize, id: u64) {
+    pub(crate) fn contest(&mut self, host: usize, id: NodeId) {
         let search_us = self.now_us + self.backoff_us();
         if let Some(peer) = self.peer(host, id)
             && !std::mem::replace(&mut peer.is_contested, true)
@@ -142,7 +145,7 @@ impl State {
         }
     }
 
-    pub(crate) fn protect(&mut self, host: usize, id: u64, is_protected: bool) {
+    pub(crate) fn protect(&mut self, host: usize, id: NodeId, is_protected: bool) {
         if let Some(peer) = self.peer(host, id) {
             peer.is_protected = is_protected;
         }
@@ -160,7 +163,7 @@ impl State {
     }
 
     /// Takes a rejection that has arrived, with the id of the peer.
-    pub(crate) fn take_rejection(&mut self, host: usize) -> Option<(u64, Rejection)> {
+    pub(crate) fn take_rejection(&mut self, host: usize) -> Option<(NodeId, Rejection)> {
         let is_due = self.rejection_us(host) <= self.now_us;
         let endpoint = self.dialing.endpoints.get_mut(&host).filter(|_| is_due)?;
         let (_, peer, rejection) = endpoint.rejections.pop_front()?;
@@ -181,7 +184,7 @@ impl State {
 
 /// Dials.
 impl State {
-    fn peer(&mut self, host: usize, id: u64) -> Option<&mut Peer> {
+    fn peer(&mut self, host: usize, id: NodeId) -> Option<&mut Peer> {
         self.dialing.endpoints.get_mut(&host)?.peers.get_mut(&id)
     }
 
@@ -190,7 +193,7 @@ impl State {
         self.conditions.stall_us / 6
     }
 
-    fn delay_dial(&mut self, host: usize, id: u64) {
+    fn delay_dial(&mut self, host: usize, id: NodeId) {
         let backoff_us = self.backoff_us();
         let pause_us = self.rng.between(backoff_us / 2, backoff_us);
         let due_us = self.now_us + pause_us + dial_delay_us(backoff_us, self.ids[host], id);
@@ -204,7 +207,7 @@ impl State {
     }
 
     /// The peers that are dialed: the host that dials, the id, and when.
-    fn waiting(&self) -> impl Iterator<Item = (usize, u64, u64)> {
+    fn waiting(&self) -> impl Iterator<Item = (usize, NodeId, u64)> {
         self.dialing.endpoints.iter().flat_map(|(host, endpoint)| {
             let peers = endpoint.peers.iter().filter(|it| it.1.is_dialed());
             peers.map(|(id, peer)| (*host, *id, peer.dial_us))
@@ -238,7 +241,7 @@ impl State {
         }
     }
 
-    fn dial(&mut self, host: usize, target: u64) {
+    fn dial(&mut self, host: usize, target: NodeId) {
         let endpoints = &self.dialing.endpoints;
         let own = &endpoints[&host];
         let address = &own.peers[&target].address;
@@ -319,7 +322,7 @@ impl State {
 }
 
 /// The smaller id dials first.
-fn dial_delay_us(backoff_us: u64, own: u64, peer: u64) -> u64 {
+fn dial_delay_us(backoff_us: u64, own: NodeId, peer: NodeId) -> u64 {
     if own < peer { 0 } else { 2 * backoff_us }
 }
 
@@ -334,7 +337,7 @@ fn replacement(peer: Option<&Peer>, process: &Endpoint) -> Option<u64> {
 
 /// Returns the reason, if any, why `dialed` refuses the hello of `dialer`, which is meant for the
 /// node `target`.
-fn refusal_of(dialer: &Endpoint, target: u64, dialed: &Endpoint) -> Option<Refusal> {
+fn refusal_of(dialer: &Endpoint, target: NodeId, dialed: &Endpoint) -> Option<Refusal> {
     if dialer.cluster != dialed.cluster {
         let (ours, theirs) = (dialed.cluster, dialer.cluster);
         return Some(Refusal::Cluster { ours, theirs });

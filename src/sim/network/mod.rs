@@ -35,6 +35,7 @@ use crate::sim::counts::Counts;
 use crate::sim::network::dialing::Dialing;
 use crate::sim::network::pipe::Pipe;
 use crate::sim::rng::Rng;
+use crate::types::NodeId;
 use crate::wire;
 use crate::wire::member_status::MEMBER_STATUS;
 use crate::wire::presence::{self, ANNOUNCE, MAX_ROWS, PresenceFrame, is_presence};
@@ -111,7 +112,7 @@ impl Delivery {
 /// A message that promises something durable, recorded for the checks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentPromise {
-    pub(crate) to: usize,
+    pub(crate) to: NodeId,
     pub(crate) message: Message,
 }
 
@@ -157,7 +158,7 @@ pub(crate) struct State {
     pub(crate) unrequested_repeat: Option<String>,
     rng: Rng,
     /// By host: the id of its node.
-    ids: Vec<u64>,
+    ids: Vec<NodeId>,
     dialing: Dialing,
     alive: Vec<bool>,
     paused: Vec<bool>,
@@ -189,7 +190,7 @@ impl SimNetwork {
             counts: Counts::default(),
             unrequested_repeat: None,
             rng,
-            ids: (1..=hosts as u64).collect(),
+            ids: (1..=hosts as u32).map(NodeId).collect(),
             dialing: Dialing::default(),
             alive: vec![false; hosts],
             paused: vec![false; hosts],
@@ -215,12 +216,12 @@ impl State {
         &mut self.channels[to * self.hosts + from]
     }
 
-    pub(crate) fn id_of(&self, host: usize) -> u64 {
+    pub(crate) fn id_of(&self, host: usize) -> NodeId {
         self.ids[host]
     }
 
     /// The host with this id that `host` knows to be up.
-    pub(crate) fn host_of(&self, host: usize, id: u64) -> Option<usize> {
+    pub(crate) fn host_of(&self, host: usize, id: NodeId) -> Option<usize> {
         let is_up = |other: usize| self.channels[host * self.hosts + other].up_epoch.is_some();
         (0..self.hosts).find(|other| self.ids[*other] == id && is_up(*other))
     }
@@ -273,7 +274,7 @@ impl State {
     pub(crate) fn send(
         &mut self,
         from: usize,
-        id: u64,
+        id: NodeId,
         bulk: bool,
         frame: Frame,
     ) -> Result<(), SendError> {
@@ -435,7 +436,7 @@ impl State {
             return;
         }
         let ids = members.members().iter().map(|member| member.id);
-        let bits = ids.fold(0, |bits, id| bits | 1 << (id - 1));
+        let bits = ids.fold(0, |bits, id| bits | 1 << (id.0 - 1));
         self.dialed[host].insert(group, bits);
         self.dialed_by_any[host] = self.dialed[host].values().fold(0, |all, bits| all | bits);
     }

@@ -16,6 +16,7 @@ use net::SendError;
 
 use crate::sim::network::repeats::Repeats;
 use crate::sim::network::{Delivery, Frame, Packet, State};
+use crate::types::NodeId;
 
 /// The capacity of a link, in each direction.
 #[derive(Clone, Copy, Debug)]
@@ -220,7 +221,7 @@ impl State {
     }
 
     /// See `Lanes::bulk_bytes`. Without pipes no frame waits in a lane.
-    pub(crate) fn bulk_bytes(&self, from: usize, id: u64) -> usize {
+    pub(crate) fn bulk_bytes(&self, from: usize, id: NodeId) -> usize {
         let to = self.host_of(from, id);
         match to
             .and_then(|to| self.pipes.get(to * self.hosts + from))
@@ -232,7 +233,7 @@ impl State {
     }
 
     /// See `Lanes::received`. Without pipes a frame arrives at once.
-    pub(crate) fn received(&self, to: usize, id: u64) -> (u64, usize) {
+    pub(crate) fn received(&self, to: usize, id: NodeId) -> (u64, usize) {
         let from = self.host_of(to, id);
         let pipe = from.and_then(|from| self.pipes.get(to * self.hosts + from));
         pipe.map_or((0, 0), |pipe| {
@@ -323,7 +324,7 @@ mod tests {
             round_trip_us: 20_000,
             queue_bytes: 0,
         };
-        let mut limits = net::Config::new(1, 1, 1);
+        let mut limits = net::Config::new(1, NodeId(1), 1);
         limits.unsent_bytes = 1_500;
         limits.bulk_queue_bytes = 2_000;
         Pipe::new(speed, &limits)

@@ -38,6 +38,7 @@ use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
+use crate::types::NodeId;
 
 /// A reply in flight to a client: the operation's number and the outcome.
 pub(crate) type Answer = (u64, Result<Reply, RequestError>);
@@ -389,7 +390,7 @@ pub(crate) struct SimNode {
     /// The node's directory is from before a reset of the members: it belongs to the group no more.
     pub(crate) is_left_behind: bool,
     /// The term and leader that the node knew at that reset, until it gives that leader up.
-    pub(crate) former_leader: Option<(u64, u64)>,
+    pub(crate) former_leader: Option<(u64, NodeId)>,
     /// A clean shutdown is in progress, until this time on the node's clock at the latest.
     pub(crate) drains_until_us: Option<u64>,
     /// Bits of the tasks that may have work. None: the node sleeps until `wake_us` at the latest.
@@ -419,7 +420,7 @@ impl SimNode {
 
     /// The node's logs as they count towards a commit.
     pub(crate) fn copies(&self) -> impl Iterator<Item = LogCopy<'_>> {
-        let id = self.config.host.id.0.into();
+        let id = self.config.host.id;
         let lost = self.lost_log.iter().map(|(log, durable)| (log, *durable));
         let logs = lost.chain([(&self.seen.log, self.durable())]);
         logs.map(move |(model, durable)| LogCopy { id, model, durable })

@@ -171,7 +171,7 @@ impl Site<'_> {
         let own = self.servers[at].dir.clone();
         let is_down = |other: &usize| {
             let server = &self.servers[*other];
-            let member = own.members.member(server.id.0.into());
+            let member = own.members.member(server.id);
             member.is_some_and(|it| it.voter || it.outgoing)
                 && !server.is_on()
                 && server.dir.history == own.history

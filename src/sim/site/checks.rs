@@ -143,10 +143,7 @@ impl Site<'_> {
         let since_us = new.map(|dir| dir.first_run_us).min();
         self.counts.add("path: founding checked");
         for voter in members.members().iter().filter(|it| it.voter) {
-            let mut namesakes = self
-                .servers
-                .iter()
-                .filter(|it| u64::from(it.id.0) == voter.id);
+            let mut namesakes = self.servers.iter().filter(|it| it.id == voter.id);
             if !namesakes.any(|it| since_us <= it.ran_without_data_us) {
                 let facts = format!("s{at} founds a group without node {}", voter.id);
                 violation(names::NO_EMPTY_STATE, facts)?;
@@ -188,9 +185,7 @@ impl Site<'_> {
             let history = &mut self.histories[history];
             history.members_index = history.members_index.max(dir.members.index);
             history.places.extend(places);
-            history
-                .places
-                .insert((server.id.0.into(), server.address.clone()));
+            history.places.insert((server.id, server.address.clone()));
         }
     }
 
@@ -261,7 +256,7 @@ impl Site<'_> {
                 let members = server.dir.members.members().iter();
                 let mut places: Vec<_> = members.map(|it| (it.id, it.address.clone())).collect();
                 places.extend(own.iter().flat_map(|own| histories[*own].places.clone()));
-                places.push((server.id.0.into(), server.address.clone()));
+                places.push((server.id, server.address.clone()));
                 let mut others = (0..histories.len()).filter(|it| own != Some(*it));
                 let overlaps =
                     others.any(|it| places.iter().any(|one| histories[it].places.contains(one)));
@@ -376,7 +371,7 @@ impl Site<'_> {
             return Ok(());
         }
         let is_replaced = |line: &Member| {
-            let of = |all: &Membership| all.member(line.id.0.into()).map(|it| it.incarnation);
+            let of = |all: &Membership| all.member(line.id).map(|it| it.incarnation);
             of(&before) != of(&members)
         };
         let is_kept = |(a, b): (&Member, &Member)| {
@@ -419,8 +414,7 @@ impl Site<'_> {
         let voters = || before.members().iter().filter(|member| member.voter);
         let cluster = self.servers.iter().enumerate();
         let cluster = cluster.filter(|(at, _)| (*at >= OWN) == (leader >= OWN));
-        let cluster =
-            cluster.filter(|(_, server)| voters().any(|voter| voter.id == u64::from(server.id.0)));
+        let cluster = cluster.filter(|(_, server)| voters().any(|voter| voter.id == server.id));
         let is_recent = |one: &&(Vec<Member>, u64)| self.now_us.saturating_sub(STALL_US) <= one.1;
         let dirs = cluster.map(|(_, server)| server.copies.iter().chain([&server.dir]));
         let mut desired_lists = dirs

@@ -34,7 +34,7 @@ pub(super) struct History {
     /// When a client first saw a count; both rise.
     pub(super) answered: Vec<(u64, u64)>,
     /// Id and address of each of its members, in the log or in fact, at any time.
-    pub(super) places: BTreeSet<(u64, String)>,
+    pub(super) places: BTreeSet<(NodeId, String)>,
     /// The highest entry whose members were in force on one of its nodes.
     pub(super) members_index: Index,
     /// The entries whose members an administrator has asked to change.
@@ -195,20 +195,19 @@ impl Site<'_> {
             Some(own) => own == history,
             None => dir.members.founding == of.key.1 && dir.written.entry.1 > 0,
         };
-        let could_elect = |voters: &[u64], (loser, lost): &(NodeId, Position)| {
+        let could_elect = |voters: &[NodeId], (loser, lost): &(NodeId, Position)| {
             let lacks =
                 |dir: &Directory| dir.durable.term < lost.term || dir.durable.entry < lost.entry;
-            let voters_servers = || servers().filter(|it| voters.contains(&it.id.0.into()));
+            let voters_servers = || servers().filter(|it| voters.contains(&it.id));
             let behind = || voters_servers().filter(|it| is_of(&it.dir) && lacks(&it.dir));
             let empty = voters_servers().filter(|it| !is_of(&it.dir));
             // A copy from before its first entry is an earlier copy like any other.
-            let is_copy = |id: u64, dir: &Directory| {
+            let is_copy = |id: NodeId, dir: &Directory| {
                 let own = servers().map(|other| &other.dir).filter(|it| is_of(it));
                 let mut named = own.filter_map(|other| other.members.member(id));
                 dir.incarnation != 0 && named.any(|member| member.incarnation == dir.incarnation)
             };
-            let accepted =
-                empty.filter(|it| it.dir.history.is_none() && is_copy(it.id.0.into(), &it.dir));
+            let accepted = empty.filter(|it| it.dir.history.is_none() && is_copy(it.id, &it.dir));
             let electors: Vec<NodeId> = behind().chain(accepted).map(|it| it.id).collect();
             electors.contains(loser) && 2 * electors.len() > voters.len()
         };
@@ -250,7 +249,7 @@ impl Site<'_> {
                 .filter(|it| it.is_on())
                 .filter(has_no_seats)
         };
-        let is_taken = |id: &u64| unseated().any(|it| u64::from(it.id.0) == *id);
+        let is_taken = |id: &NodeId| unseated().any(|it| it.id == *id);
         let members = &self.servers[at].dir.members;
         let are_taken = voters_of(members).all(|voters| voters.iter().all(is_taken));
         if members.index == 0 && are_taken {
@@ -306,11 +305,10 @@ impl Site<'_> {
 }
 
 /// The voters, and during a change also the outgoing ones.
-fn voters_of(members: &Arc<Membership>) -> impl Iterator<Item = Vec<u64>> + use<> {
+fn voters_of(members: &Arc<Membership>) -> impl Iterator<Item = Vec<NodeId>> + use<> {
     let ids = crate::life_cycle::members::ids_of(members);
     let both = [ids.voters, ids.outgoing].into_iter();
-    let both = both.filter(|voters| !voters.is_empty());
-    both.map(|voters| voters.iter().map(|id| id.0).collect())
+    both.filter(|voters| !voters.is_empty())
 }
 
 /// The members as a list has them. One that has lost its directory, and will vote again by itself,
@@ -322,7 +320,7 @@ pub(super) fn as_list(members: &Membership) -> Vec<Member> {
         .filter(|one| one.voter || one.learner);
     let lines = all.map(|one| Member {
         votes: one.voter || one.is_returning_voter(),
-        ..Member::voter(NodeId::from_wide(one.id), &one.address)
+        ..Member::voter(one.id, &one.address)
     });
     lines.collect()
 }

@@ -26,7 +26,7 @@ impl Site<'_> {
                 let is_held = it.voter && it.incarnation == server.dir.incarnation;
                 is_held && it.address == server.address && it.has_confirmed_address()
             };
-            let own = first.member(server.id.0.into());
+            let own = first.member(server.id);
             server.running.is_some() && server.dir.members == *first && own.is_some_and(is_own)
         };
         !first.joint

@@ -63,7 +63,7 @@ impl Site<'_> {
                 let is_wrong = |it: &crate::types::Member| {
                     voters
                         .iter()
-                        .any(|one| one.id == u64::from(it.id.0) && one.address != it.addr)
+                        .any(|one| one.id == it.id && one.address != it.addr)
                 };
                 !server.list.iter().any(is_wrong)
             };
@@ -248,6 +248,6 @@ fn is_holder(of: &History, server: &Server) -> bool {
 
 /// The voter in one server's log that has the id and the address of the other.
 fn seat_for<'a>(one: &'a Server, other: &Server) -> Option<&'a storage::Member> {
-    let member = one.dir.members.member(other.id.0.into());
+    let member = one.dir.members.member(other.id);
     member.filter(|it| it.voter && it.address == other.address)
 }

@@ -307,7 +307,7 @@ impl Site<'_> {
                 .history
                 .is_some_and(|it| it != history);
             let dir = &self.servers[*at].dir;
-            let seat = self.servers[kept_at].dir.members.member(status.id.0.into());
+            let seat = self.servers[kept_at].dir.members.member(status.id);
             let is_replaced =
                 seat.is_some_and(|it| ![0, dir.incarnation].contains(&it.incarnation));
             let is_outdated = is_replaced && status.last > 0 && self.served[*at].is_none();
@@ -349,14 +349,14 @@ impl Site<'_> {
     /// Whether a server runs the directory of its seat among these members.
     fn holds_seat(&self, at: usize, members: &Membership) -> bool {
         let server = &self.servers[at];
-        let seat = members.member(server.id.0.into());
+        let seat = members.member(server.id);
         server.is_on() && seat.is_some_and(|it| it.incarnation == server.dir.incarnation)
     }
 
     /// Whether it does so at another address than the seat's.
     fn has_moved(&self, at: usize, members: &Membership) -> bool {
         let server = &self.servers[at];
-        let seat = members.member(server.id.0.into());
+        let seat = members.member(server.id);
         self.holds_seat(at, members) && seat.is_some_and(|it| it.address != server.address)
     }
 
@@ -371,7 +371,7 @@ impl Site<'_> {
         // No node can know that a voter is permanently down, or has lost its directory at an
         // address that the node does not dial, or that its own members are of long ago.
         let is_down = |member: &storage::Member| {
-            self.servers.get(member.id as usize - 1).is_none_or(|it| {
+            self.servers.get(member.id.0 as usize - 1).is_none_or(|it| {
                 let line = self.servers[at].list.iter().find(|line| line.id == it.id);
                 let is_elsewhere = it.address != member.address
                     || line.is_some_and(|line| line.addr != it.address);
@@ -409,8 +409,10 @@ impl Site<'_> {
         let voters = members.members().iter().filter(|it| it.voter);
         // That log may have a move which is not committed.
         let both = [members, &self.histories[history].committed];
-        let has_moved =
-            |it: &&storage::Member| both.iter().any(|of| self.has_moved(it.id as usize - 1, of));
+        let has_moved = |it: &&storage::Member| {
+            both.iter()
+                .any(|of| self.has_moved(it.id.0 as usize - 1, of))
+        };
         if 2 * voters.clone().filter(has_moved).count() < voters.count() {
             return Ok(false);
         }

@@ -249,7 +249,7 @@ impl Site<'_> {
         {
             trace!(self, "s{at} listens, and takes long to read its log");
             self.counts.add("fault: slow start");
-            let id = server.id.0.into();
+            let id = server.id;
             self.network
                 .state()
                 .listen(at, id, &server.address, cluster);
@@ -287,10 +287,10 @@ impl Site<'_> {
             Err(error) => return violation(names::NODE_STARTS, format!("s{at}: {error}")),
         };
         let (server, cluster) = (&mut self.servers[at], process.shared.network.cluster());
-        let id = server.id.0;
+        let id = server.id;
         self.network
             .state()
-            .listen(at, id.into(), &server.address, cluster);
+            .listen(at, id, &server.address, cluster);
         let was_excluded_before = process.shared.report.exclusion().is_some();
         let running = server.running.insert(Running {
             process,
@@ -446,7 +446,7 @@ impl Site<'_> {
         let created_us = NodeClock::new(self.now_us, TRUE_RATE, 0).unix_us();
         let mut options = disk::options(&config, created_us);
         options.founding = Some(founding.clone());
-        let id = config.host.id.0.into();
+        let id = config.host.id;
         let (mut log, _) = storage::Log::open(dir.disk.clone(), options, cluster, 0, id)?;
         self.note_restore(founding.founding);
         dir.members = Arc::new(founding.clone());

@@ -8,6 +8,7 @@ use crate::sim::node::task::{ALL_TASKS, TASKS, Task};
 use crate::sim::site::{ELECTION_US, OWN, Plan, Site, names};
 use crate::sim::{Counts, Options, Report, Violation, run, run_traced};
 use crate::status::Role;
+use crate::types::NodeId;
 
 fn options(seed: u64) -> Options {
     Options {
@@ -341,7 +342,7 @@ fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -
 /// The directory that holds the seat of node 2 in the cluster beside.
 fn second_seat_beside(site: &mut Site<'_>) -> u64 {
     site.servers[OWN].look();
-    let seat = site.servers[OWN].dir.members.member(2);
+    let seat = site.servers[OWN].dir.members.member(NodeId(2));
     seat.expect("it is a member").incarnation
 }
 

@@ -3,7 +3,6 @@
 
 use storage::Dir;
 
-use crate::raft::Id;
 use crate::sim::invariants::raft::Findings;
 use crate::sim::invariants::{CheckResult, Violation, bounds, promises, violation};
 use crate::sim::node::task::Task;
@@ -135,7 +134,7 @@ impl World<'_> {
         let node = &mut self.nodes[at];
         let process = node.running();
         let known = process.background.transfer.known_peers();
-        let bits = known.iter().map(|(id, _)| 1 << (id - 1));
+        let bits = known.iter().map(|(id, _)| 1 << (id.0 - 1));
         node.known_peers = bits.fold(0, |known, peer| known | peer);
     }
 
@@ -218,7 +217,7 @@ impl World<'_> {
         }
         if let Some(before) = findings.former_role {
             trace!(self, at => "is {role} of term {term}");
-            if role == Role::Leader && !process.core().membership().1.is_voter(Id(at.id())) {
+            if role == Role::Leader && !process.core().membership().1.is_voter(at.id()) {
                 self.counts.add("path: leaving node elected");
             }
             self.note_role_change(before, (role, term));
@@ -258,7 +257,7 @@ impl World<'_> {
         let process = self.nodes[at].running();
         let members = process.core().membership().1;
         let priority = |id| members.priorities.iter().find(|(one, _)| *one == id);
-        let own = priority(Id(at.id())).map(|(_, own)| *own);
+        let own = priority(at.id()).map(|(_, own)| *own);
         if own == Some(0) {
             self.counts.add("path: caretaker elected");
         }
@@ -270,7 +269,7 @@ impl World<'_> {
             self.counts
                 .add("path: two leaders of different terms at once");
         }
-        let other = before.and_then(|before| priority(Id(before.id())));
+        let other = before.and_then(|before| priority(before.id()));
         if other.is_some_and(|(_, other)| own > Some(*other)) {
             self.counts.add("path: preferred voter took over");
         }
@@ -340,7 +339,7 @@ impl World<'_> {
 
     fn trace_promises(&mut self, at: Replica) {
         for promise in &self.network.state().sent_promises {
-            trace!(self, at => "sends n{}: {}", promise.to + 1, promise.message);
+            trace!(self, at => "sends n{}: {}", promise.to, promise.message);
         }
     }
 

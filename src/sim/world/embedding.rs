@@ -97,8 +97,7 @@ impl World<'_> {
     pub(super) fn check_generations(&self, at: Replica) -> CheckResult {
         let node = &self.nodes[at];
         let mut heard = node.running().core().connected();
-        match heard.find(|id| self.nodes[Replica::of(at.group, id.0)].generation < node.generation)
-        {
+        match heard.find(|id| self.nodes[Replica::of(at.group, *id)].generation < node.generation) {
             None => Ok(()),
             Some(old) => violation(
                 "old replicas are refused",

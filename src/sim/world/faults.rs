@@ -6,7 +6,6 @@ use storage::medium::Dir;
 use storage::simulated::memory::{Fault, Loss, Memory};
 
 use crate::flow::links::shared::Stop;
-use crate::raft::Id;
 use crate::sim::fault_schedule::Undo;
 use crate::sim::invariants::logs::LogModel;
 use crate::sim::invariants::{CheckResult, Violation};
@@ -18,6 +17,7 @@ use crate::sim::plan::{FAULTS, FaultKind};
 use crate::sim::world::restart::ProcessEnd;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
+use crate::types::NodeId;
 
 /// A due fault waits for up to this many polls, so that it can come between any two of them.
 const MAX_DELAY_POLLS: u64 = 60;
@@ -455,7 +455,7 @@ impl World<'_> {
         let members = &group.raft.members;
         let counts_it = |host: usize, peer: &SimNode| {
             let (_, known) = members.in_force(&peer.seen.log, peer.seen.log.last());
-            group.may_be_member(host as u64 + 1) || peer.starts > 0 && known.has(Id(at.id()))
+            group.may_be_member(NodeId(host as u32 + 1)) || peer.starts > 0 && known.has(at.id())
         };
         let nodes = self.nodes.of_group(at.group).enumerate();
         let mut peers = nodes.filter(|(host, peer)| *host != at.host && counts_it(*host, peer));
@@ -466,7 +466,7 @@ impl World<'_> {
     pub(crate) fn is_any_damaged(&self, group: usize, how: impl Fn(Damage) -> bool) -> bool {
         let nodes = self.nodes.of_group(group).enumerate();
         let mut damaged = nodes.filter(|(_, node)| node.damaged.is_some_and(&how));
-        damaged.any(|(host, _)| self.groups[group].may_be_member(host as u64 + 1))
+        damaged.any(|(host, _)| self.groups[group].may_be_member(NodeId(host as u32 + 1)))
     }
 
     /// Lets the node restart with an empty directory. If `rejoin`, its operator declares the old

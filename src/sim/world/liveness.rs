@@ -22,7 +22,7 @@
 use storage::ExclusionCause;
 use storage::inspect::{ReadOnly, inspect_in};
 
-use crate::raft::{Id, Membership};
+use crate::raft::Membership;
 use crate::sim::invariants::members::is_same;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::node::task::ALL_TASKS;
@@ -32,6 +32,7 @@ use crate::sim::operator;
 use crate::sim::world::restart::ProcessEnd;
 use crate::sim::world::{World, trace};
 use crate::status::Role;
+use crate::types::NodeId;
 
 /// The check of liveness in a run without final repairs. Each group is one occasion.
 pub(crate) const RECOVERS_ALONE: &str = "a group recovers without an operator";
@@ -135,7 +136,7 @@ impl World<'_> {
     fn held_node(&self, group: usize) -> Option<Replica> {
         self.former_member(group)?;
         self.find(group, |at, node| {
-            let is_member = self.members(group).has(Id(at.id()));
+            let is_member = self.members(group).has(at.id());
             is_member && self.is_intact(group, at.id()) && node.joins() && node.seen.log.last() == 0
         })
     }
@@ -249,7 +250,7 @@ impl World<'_> {
         let first = clients.pick_node(count);
         let takes_part = |at: &Replica| {
             let is_wiped = self.nodes[*at].damaged == Some(Damage::Wiped);
-            let is_member = self.members(group).has(Id(at.id()));
+            let is_member = self.members(group).has(at.id());
             self.runs(*at) && (is_member && !is_wiped || *at == leader)
         };
         let at = (first..first + count)
@@ -280,7 +281,7 @@ impl World<'_> {
     fn intact(&self, group: usize) -> impl Iterator<Item = &SimNode> {
         let members = self.members(group);
         let nodes = self.nodes.of_group(group).enumerate();
-        let nodes = nodes.filter(|(host, _)| members.has(Id(*host as u64 + 1)));
+        let nodes = nodes.filter(|(host, _)| members.has(NodeId(*host as u32 + 1)));
         nodes
             .map(|(_, node)| node)
             .filter(|node| !node.retired && node.damaged.is_none() && !node.awaits_operator)
@@ -296,7 +297,7 @@ impl World<'_> {
         let leader = Replica { group, host };
         let follows = |node: &SimNode| {
             let known = node.process.as_ref().and_then(|own| own.shared.leader());
-            known.is_some_and(|known| u64::from(known.0) == leader.id())
+            known.is_some_and(|known| known == leader.id())
         };
         self.intact(group).all(follows).then_some(leader)
     }
@@ -316,12 +317,12 @@ impl World<'_> {
         };
         let mut voters = members.voters.iter();
         // As `Member::with_priority` promises, also if only some voters have a priority.
-        let should_lead = |id| match (priority(Id(leader.id())), priority(id)) {
+        let should_lead = |id| match (priority(leader.id()), priority(id)) {
             (Some(own), Some(other)) => other > own,
             (Some(own), None) => own == 0,
             (None, other) => other.is_some_and(|other| other > 0),
         };
-        !voters.any(|id| self.is_intact(group, id.0) && should_lead(*id))
+        !voters.any(|id| self.is_intact(group, *id) && should_lead(*id))
     }
 
     /// No change of the members is in progress, and nodes that were removed know it.
@@ -340,16 +341,16 @@ impl World<'_> {
             process.is_some_and(|process| process.shared.role() == Role::Learner)
         };
         let is_told = |(host, node): (usize, &SimNode)| {
-            let id = host as u64 + 1;
-            let is_former = !members.has(Id(id)) && self.is_intact(group, id);
+            let id = NodeId(host as u32 + 1);
+            let is_former = !members.has(id) && self.is_intact(group, id);
             let Some(known) = core_of(node).filter(|_| is_former) else {
                 return true;
             };
             // It asks the voters that it knows; those that were removed too do not answer.
             let mut asked = known
                 .members()
-                .filter(|peer| *peer != Id(id) && known.is_voter(*peer));
-            let is_answered = asked.any(|peer| members.has(peer) && self.is_intact(group, peer.0));
+                .filter(|peer| *peer != id && known.is_voter(*peer));
+            let is_answered = asked.any(|peer| members.has(peer) && self.is_intact(group, peer));
             !is_answered || learns(node)
         };
         operator.request.is_none()

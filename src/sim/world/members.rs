@@ -1,7 +1,6 @@
 //! Checks the members that nodes write and go by.
 
 use crate::life_cycle::members::Own;
-use crate::raft::Id;
 use crate::sim::invariants::members::{ChangeKind, EntryId, is_same};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Replica;
@@ -82,7 +81,7 @@ impl World<'_> {
             let (_, before) = members.in_force(log, entry.0 - 1);
             let (_, now) = members.in_force(log, entry.0);
             let mut added = now.members().filter(|id| !before.has(*id));
-            if added.any(|id| self.nodes[Replica::of(at.group, id.0)].seen.log.last() > 0) {
+            if added.any(|id| self.nodes[Replica::of(at.group, id)].seen.log.last() > 0) {
                 self.counts.add("path: removed node returned");
             }
             self.counts.add(match kind {
@@ -91,9 +90,7 @@ impl World<'_> {
                 ChangeKind::Finished { by_later: true } => {
                     "path: change finished by a later leader"
                 }
-                ChangeKind::Finished { .. } if !now.has(Id(at.id())) => {
-                    "path: leader removed itself"
-                }
+                ChangeKind::Finished { .. } if !now.has(at.id()) => "path: leader removed itself",
                 ChangeKind::Finished { .. } => "path: change finished",
                 ChangeKind::TakenBack => "path: change taken back",
                 ChangeKind::Reset => "path: only member appended",

@@ -82,20 +82,20 @@ impl World<'_> {
     fn draw_goals(&mut self, group: usize, action: Action) -> Option<Vec<(NodeId, Goal)>> {
         let state = &self.groups[group];
         let members = state.raft.members.committed(&state.raft.leadership).1;
-        let all: Vec<u64> = members.members().map(|id| id.0).collect();
-        let voters: Vec<u64> = members.voters.iter().map(|id| id.0).collect();
-        let learners: Vec<u64> = members.learners.iter().map(|id| id.0).collect();
-        let ids = 1..=self.hosts.len() as u64;
+        let all: Vec<NodeId> = members.members().collect();
+        let voters = members.voters.clone();
+        let learners = members.learners.clone();
+        let ids = (1..=self.hosts.len() as u32).map(NodeId);
         let outside = ids.filter(|id| !all.contains(id) && self.is_intact(group, *id));
-        let outside: Vec<u64> = outside.collect();
-        let lost: Vec<u64> = all
+        let outside: Vec<NodeId> = outside.collect();
+        let lost: Vec<NodeId> = all
             .iter()
             .copied()
             .filter(|id| !self.is_intact(group, *id))
             .collect();
         let leader = self.newest_leader(group).map(Replica::id);
         let rng = &mut self.operator(group).rng;
-        let mut pick = |of: &[u64]| (!of.is_empty()).then(|| rng.pick(of));
+        let mut pick = |of: &[NodeId]| (!of.is_empty()).then(|| rng.pick(of));
         let goals = match action {
             Action::Add => vec![(pick(&outside)?, Goal::Learns)],
             Action::Promote => vec![(pick(&learners)?, Goal::Votes)],
@@ -126,15 +126,12 @@ impl World<'_> {
                 vec![(id, Goal::IsAt(format!("moved-{}:{id}", rng.below(100))))]
             }
             Action::Prioritize => {
-                let mut goal = |id: &u64| (*id, Goal::HasPriority(rng.pick(&[0, 40, 100])));
+                let mut goal = |id: &NodeId| (*id, Goal::HasPriority(rng.pick(&[0, 40, 100])));
                 all.iter().map(&mut goal).collect()
             }
             Action::Transfer | Action::Renew | Action::Reset => return None,
         };
-        let goals = goals
-            .into_iter()
-            .map(|(id, goal)| (NodeId::from_wide(id), goal));
-        Some(goals.collect())
+        Some(goals)
     }
 
     /// Sends the next list of the operator's edit to a node, mostly to the leader.
@@ -191,7 +188,7 @@ impl World<'_> {
             Err(error) => return self.counts.add(name(&error)),
         };
         let voters = target.iter().filter(|member| member.votes);
-        let voters = voters.map(|member| member.id.into()).collect();
+        let voters = voters.map(|member| member.id).collect();
         let operator = self.operator(at.group);
         operator.sent.push((expected, voters));
         let asked = Asked::Members {
@@ -217,7 +214,7 @@ impl World<'_> {
         };
         let rng = &mut self.operator(group).rng;
         let to = NodeId(1 + rng.below(count) as u32);
-        let to = (to.0 != at.id() as u32 && rng.chance(600_000)).then_some(to);
+        let to = (to != at.id() && rng.chance(600_000)).then_some(to);
         trace!(self, at => "is asked to transfer its leadership to {to:?}");
         let process = self.nodes[at].running();
         match process.node.transfer_leadership(to) {
@@ -235,7 +232,7 @@ impl World<'_> {
         let name = ACTIONS.iter().find(|(action, _)| *action == edit.action);
         self.counts.add(name.map_or("operator", |(_, name)| *name));
         let removed = edit.goals.iter().filter(|(_, goal)| *goal == Goal::Leaves);
-        for id in removed.map(|(id, _)| u64::from(id.0)) {
+        for id in removed.map(|(id, _)| *id) {
             let is_gone = !self.groups[group].may_be_member(id);
             if is_gone && self.operator(group).rng.chance(200_000) {
                 let at = Replica::of(group, id);
@@ -274,12 +271,12 @@ impl World<'_> {
         let (at, votes) = (rng.pick(&former), rng.chance(700_000));
         self.renew(at)?;
         let goal = if votes { Goal::Votes } else { Goal::Learns };
-        Ok(Some(vec![(NodeId(at.id() as u32), goal)]))
+        Ok(Some(vec![(at.id(), goal)]))
     }
 
     /// Whether the operator may ask for these members.
     fn may_become(&self, group: usize, next: &[Member]) -> bool {
-        let id = |member: &Member| u64::from(member.id.0);
+        let id = |member: &Member| member.id;
         let is_intact = |member: &&Member| self.is_intact(group, id(member));
         let voters = || next.iter().filter(|member| member.votes);
         2 * voters().filter(is_intact).count() > voters().count()
@@ -288,7 +285,7 @@ impl World<'_> {
     fn start_new_members(&mut self, group: usize, list: &[Member]) {
         let election_us = self.plan.config.group.election_timeout.as_micros() as u64;
         for member in list {
-            let at = Replica::of(group, member.id.0.into());
+            let at = Replica::of(group, member.id);
             if self.nodes[at].start_us == u64::MAX {
                 let in_us = self.operator(group).rng.around(election_us / 2);
                 self.nodes[at].start_us = self.now_us + in_us;
@@ -297,7 +294,7 @@ impl World<'_> {
     }
 
     /// Whether the node has an intact disk, and is started again if it is down.
-    pub(super) fn is_intact(&self, group: usize, id: u64) -> bool {
+    pub(super) fn is_intact(&self, group: usize, id: NodeId) -> bool {
         let node = &self.nodes[Replica::of(group, id)];
         node.damaged.is_none() && !node.retired && !node.is_left_behind && !node.awaits_operator
     }
@@ -420,7 +417,7 @@ impl World<'_> {
                 } else {
                     Member::learner
                 };
-                let mut member = member(NodeId::from_wide(one.id), one.address.as_str());
+                let mut member = member(one.id, one.address.as_str());
                 member.priority = one.priority;
                 (!one.outgoing).then_some(member)
             };

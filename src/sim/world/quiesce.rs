@@ -4,6 +4,7 @@ use crate::raft::Role;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::nodes::Replica;
 use crate::sim::world::World;
+use crate::types::NodeId;
 
 /// For how many election timeouts a follower may stay quiescent although its leader is gone.
 const ORPHAN_TIMEOUTS: u64 = 12;
@@ -76,7 +77,7 @@ impl World<'_> {
 
     /// The leader and the term with which a follower is quiescent, if that node does not lead that
     /// term any more.
-    fn orphaned_with(&self, at: Replica) -> Option<(u64, u64)> {
+    fn orphaned_with(&self, at: Replica) -> Option<(NodeId, u64)> {
         let process = self.nodes[at].process.as_ref()?;
         let core = process.core();
         let is_follower = core.is_quiescent() && !core.is_leader();
@@ -84,11 +85,11 @@ impl World<'_> {
             return None;
         }
         let (leader, term) = (core.leader()?, core.term());
-        let other = self.nodes[Replica::of(at.group, leader.0)].process.as_ref();
+        let other = self.nodes[Replica::of(at.group, leader)].process.as_ref();
         let leads = other.is_some_and(|other| {
             let core = other.stages.consensus.core();
             core.is_leader() && core.term() == term
         });
-        (!leads).then_some((leader.0, term))
+        (!leads).then_some((leader, term))
     }
 }

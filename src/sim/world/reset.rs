@@ -11,7 +11,7 @@
 use storage::Log;
 
 use crate::error::ResetError;
-use crate::raft::{Id, ResetRefused};
+use crate::raft::ResetRefused;
 use crate::request::token::Reply;
 use crate::sim::invariants::logs::{DurableState, term_in};
 use crate::sim::invariants::members::EntryId;
@@ -39,7 +39,7 @@ impl World<'_> {
         let state = &self.groups[group];
         let members = state.raft.members.committed(&state.raft.leadership).1;
         let (all, voters) = (members.members(), members.voters.len());
-        let mut left: Vec<Replica> = all.map(|id| Replica::of(group, id.0)).collect();
+        let mut left: Vec<Replica> = all.map(|id| Replica::of(group, id)).collect();
         let loses = self.operator(group).rng.chance(LOSES_PPM);
         if !is_possible || !loses || voters < 2 {
             return Ok(());
@@ -106,7 +106,7 @@ impl World<'_> {
         let now_us = process.clock.now_us();
         let consensus = &mut process.stages.consensus;
         // While it hears a leader, it does not say what else is in the way.
-        let is_member = consensus.core().membership().1.has(Id(at.id()));
+        let is_member = consensus.core().membership().1.has(at.id());
         let checked = consensus.update_core(|core| core.check_reset(now_us));
         is_member && matches!(checked, Ok(()) | Err(ResetRefused::HasLeader { .. }))
     }
@@ -143,7 +143,7 @@ impl World<'_> {
         }
         let process = self.nodes[at].running();
         let (in_force, members) = process.core().membership();
-        if entry.is_some() && Some(in_force) == entry && members.voters == [Id(at.id())] {
+        if entry.is_some() && Some(in_force) == entry && members.voters == [at.id()] {
             return Ok(()); // It has to be elected.
         }
         if self.has_sound_disks(at.host) && self.operator(group).rng.chance(300_000) {
@@ -214,7 +214,7 @@ impl World<'_> {
         let was_resetting = std::mem::replace(&mut survivor.is_resetting, is_resetting);
         let core = consensus.core();
         let (entry, members) = core.membership();
-        let is_alone = members.voters == [Id(at.id())] && entry == core.last_index();
+        let is_alone = members.voters == [at.id()] && entry == core.last_index();
         if !was_resetting || is_resetting || !is_alone {
             return Ok(());
         }

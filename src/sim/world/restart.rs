@@ -144,7 +144,7 @@ impl World<'_> {
             group.reference.clone()
         };
         // Half of the nodes know only the index of the last entry in their state on disk.
-        let knows_stamp = group.workload.own_disk && at.id() % 2 == 1;
+        let knows_stamp = group.workload.own_disk && at.id().0 % 2 == 1;
         let applied = node.machine_disk.applied();
         let last_applied = knows_stamp.then_some(applied).and_then(|index| {
             let Applied { term, time_us, .. } = *reference.lock().entry(index)?;
@@ -671,14 +671,14 @@ impl SimNode {
     }
 
     /// The node's term and leader, while it runs and has one.
-    pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
+    pub(crate) fn known_leader(&self) -> Option<(u64, NodeId)> {
         let core = self.process.as_ref()?.core();
-        core.leader().map(|leader| (core.term(), leader.0))
+        core.leader().map(|leader| (core.term(), leader))
     }
 
     pub(crate) fn new(at: Replica, plan: &RunPlan, rng: &mut Rng) -> Self {
         let mut config = plan.config.clone();
-        config.host.id = NodeId(at.id() as u32);
+        config.host.id = at.id();
         config.host.addr = format!("sim:{}", at.id());
         config.group.id += at.group as u32;
         if at.host >= plan.founders {

@@ -1,13 +1,13 @@
 //! Gives the checks of time (`machine/true_time.rs`) the true time of each entry, and checks that
 //! no timer is late.
 
-use crate::raft::Id;
 use crate::sim::fault_schedule::Undo;
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::machine::true_time::{ClockErrors, STEERING_PPM};
 use crate::sim::node::clock::TRUE_RATE;
 use crate::sim::nodes::Replica;
 use crate::sim::world::World;
+use crate::types::NodeId;
 use crate::util::clock::micros;
 
 const YEAR_US: u64 = 365 * 86_400_000_000;
@@ -55,7 +55,7 @@ impl World<'_> {
         let node = &self.nodes[at];
         let core = node.running().core();
         if core.is_leader() && !node.is_left_behind {
-            let is_own = |id: Id| u64::from(id.0 == at.id());
+            let is_own = |id: NodeId| u64::from(id == at.id());
             self.hosts[at.host].has_led_alone |= core.membership().1.quorum_index(is_own) == 1;
             let times = &mut self.groups[at.group].reference.lock().true_times;
             times.errors = self.clock_errors();

@@ -18,6 +18,8 @@
 //!
 //! [`Options::replaces`]: crate::Options::replaces
 
+use ringraft_session::NodeId;
+
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
 use crate::medium::Dir;
@@ -34,8 +36,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr excl\n");
 /// A peer's refusal of this directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exclusion {
-    /// Node id of the peer; 0 if the file is damaged.
-    pub by: u64,
+    /// The peer; `NodeId::NONE` if the file is damaged.
+    pub by: NodeId,
     /// The incarnation that the peer expects of this node; with [`ExclusionCause::Diverged`], the
     /// index of the conflict.
     pub known: u64,
@@ -89,7 +91,7 @@ impl Exclusion {
     fn encode(&self, cause: ExclusionCause) -> [u8; LEN] {
         let mut out = [0; LEN];
         out[14] = cause as u8;
-        out[16..24].copy_from_slice(&self.by.to_le_bytes());
+        out[16..24].copy_from_slice(&self.by.to_u64().to_le_bytes());
         out[24..32].copy_from_slice(&self.known.to_le_bytes());
         out[32..40].copy_from_slice(&self.incarnation.to_le_bytes());
         small_file::write_header(&mut out, MAGIC, VERSION);
@@ -101,7 +103,7 @@ impl Exclusion {
         let is_intact =
             small_file::is_intact(bytes, MAGIC) && small_file::version(bytes) == VERSION;
         is_intact.then(|| Self {
-            by: u64_at(bytes, 16),
+            by: NodeId::from_u64(u64_at(bytes, 16)).unwrap_or(NodeId::NONE),
             known: u64_at(bytes, 24),
             incarnation: u64_at(bytes, 32),
         })
@@ -113,7 +115,7 @@ impl Exclusion {
             return Ok(None);
         }
         let damaged = Self {
-            by: 0,
+            by: NodeId::NONE,
             known: 0,
             incarnation: 0,
         };
@@ -147,7 +149,7 @@ mod tests {
     use crate::simulated::memory::{Fault, Loss, Memory};
 
     const EXCLUSION: Exclusion = Exclusion {
-        by: 1,
+        by: NodeId(1),
         known: 20,
         incarnation: 21,
     };
@@ -192,7 +194,7 @@ mod tests {
             let flip = |bytes: &mut [u8]| bytes[at] ^= 4;
             memory.damage(EXCLUDED_NAME, flip).expect("damaged");
             let found = read(&memory).expect("the file is there");
-            assert_eq!(found.by, 0, "byte {at}");
+            assert_eq!(found.by, NodeId::NONE, "byte {at}");
         }
     }
 }

@@ -16,6 +16,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ringraft_session::NodeId;
+
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::generation::Generation;
 use crate::files::identity::{IDENTITY_NAME, IdentityFile, has_changed_cluster};
@@ -25,6 +27,7 @@ use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::journal;
 use crate::medium::disk::Disk;
 use crate::medium::{Dir, LOCK_NAME, LockError};
+use crate::membership::{MembershipError, node_id_at};
 use crate::record::{u16_at, u64_at};
 use crate::warnings::{Survived, if_present};
 
@@ -45,7 +48,7 @@ pub struct HostIdentity {
     /// The cluster's name, for people; at most 64 bytes.
     pub cluster_name: String,
     /// The node.
-    pub node_id: u64,
+    pub node_id: NodeId,
 }
 
 impl HostIdentity {
@@ -54,24 +57,23 @@ impl HostIdentity {
         let mut out = [0; COPY_LEN];
         out[14..16].copy_from_slice(&(name.len() as u16).to_le_bytes());
         out[16..24].copy_from_slice(&self.cluster_id.to_le_bytes());
-        out[24..32].copy_from_slice(&self.node_id.to_le_bytes());
+        out[24..32].copy_from_slice(&self.node_id.to_u64().to_le_bytes());
         out[NAME_AT..NAME_AT + name.len()].copy_from_slice(name);
         small_file::write_header(&mut out, MAGIC, VERSION);
         out
     }
 
-    fn decode(bytes: &[u8; COPY_LEN]) -> Self {
+    fn decode(bytes: &[u8; COPY_LEN]) -> Result<Self, MembershipError> {
         let name = &bytes[NAME_AT..][..usize::from(u16_at(bytes, 14)).min(MAX_NAME)];
-        Self {
+        Ok(Self {
             cluster_id: u64_at(bytes, 16),
             cluster_name: String::from_utf8_lossy(name).into_owned(),
-            node_id: u64_at(bytes, 24),
-        }
+            node_id: node_id_at(bytes, 24)?,
+        })
     }
 
     pub(crate) fn read<D: Dir>(dir: &D) -> Result<(Self, Copies), StorageError> {
-        let decode = |bytes: &_| Ok(Self::decode(bytes));
-        small_file::read_copies(dir, HOST_NAME, (MAGIC, VERSION), decode)
+        small_file::read_copies(dir, HOST_NAME, (MAGIC, VERSION), Self::decode)
     }
 
     /// Adds the name of this cluster to the refusal of its directory. Its number alone says little
@@ -103,7 +105,8 @@ impl HostIdentity {
             let Some(old) = OldIdentity::read(dir, &name).filter(|old| !old.is_committed) else {
                 return Ok(false);
             };
-            small_file::check_owner(&dir.path(&name), [("node", old.node_id, self.node_id)])?;
+            let ids = [("node", old.node_id.to_u64(), self.node_id.to_u64())];
+            small_file::check_owner(&dir.path(&name), ids)?;
         }
         Ok(!groups.is_empty())
     }
@@ -134,7 +137,7 @@ impl HostIdentity {
         };
         let ids = [
             ("cluster", found.cluster_id, cluster_id),
-            ("node", found.node_id, self.node_id),
+            ("node", found.node_id.to_u64(), self.node_id.to_u64()),
         ];
         small_file::check_owner(&path, ids).map_err(|error| found.explain(error))?;
         if copies == Copies::One || found.cluster_id != recorded {
@@ -416,7 +419,7 @@ mod tests {
         HostIdentity {
             cluster_id: 0xC1,
             cluster_name: "counters".into(),
-            node_id: 2,
+            node_id: NodeId(2),
         }
     }
 
@@ -557,7 +560,7 @@ mod tests {
         for (cluster_id, node_id, what) in others {
             let other = HostIdentity {
                 cluster_id,
-                node_id,
+                node_id: NodeId(node_id),
                 ..host()
             };
             match open(&other) {

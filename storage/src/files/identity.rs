@@ -12,6 +12,8 @@
 
 use std::path::Path;
 
+use ringraft_session::NodeId;
+
 use crate::error::StorageError;
 use crate::files::machine_format::{MachineFormat, ServiceName};
 use crate::files::old_identity::OldIdentity;
@@ -19,7 +21,7 @@ use crate::files::origin::Origin;
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::medium::Dir;
 use crate::medium::disk::Disk;
-use crate::membership::{MAX_BYTES, Membership, MembershipError};
+use crate::membership::{MAX_BYTES, Membership, MembershipError, node_id_at};
 use crate::record::{u16_at, u32_at, u64_at};
 
 pub(crate) const IDENTITY_NAME: &str = "identity";
@@ -40,7 +42,7 @@ pub struct Identity {
     /// The group within the cluster.
     pub group_id: u32,
     /// The node.
-    pub node_id: u64,
+    pub node_id: NodeId,
     /// A random number drawn when the directory was created. It tells a wiped and refilled
     /// directory from the one it replaced.
     pub incarnation: u64,
@@ -80,7 +82,7 @@ impl IdentityFile {
         out[24..28].copy_from_slice(&id.group_id.to_le_bytes());
         out[28..30].copy_from_slice(&id.machine.kind.to_le_bytes());
         out[30..32].copy_from_slice(&id.machine.version.to_le_bytes());
-        out[32..40].copy_from_slice(&id.node_id.to_le_bytes());
+        out[32..40].copy_from_slice(&id.node_id.to_u64().to_le_bytes());
         out[40..48].copy_from_slice(&id.incarnation.to_le_bytes());
         out[HEAD..HEAD + founding.len()].copy_from_slice(&founding);
         out[ORIGIN_AT..SERVICE_AT].copy_from_slice(&origin.encode());
@@ -98,7 +100,7 @@ impl IdentityFile {
         let identity = Identity {
             cluster_id: u64_at(bytes, 16),
             group_id: u32_at(bytes, 24),
-            node_id: u64_at(bytes, 32),
+            node_id: node_id_at(bytes, 32)?,
             incarnation: u64_at(bytes, 40),
             machine: MachineFormat {
                 kind: u16_at(bytes, 28),
@@ -157,12 +159,12 @@ impl Identity {
         path: &Path,
         cluster_id: u64,
         group_id: u32,
-        node_id: u64,
+        node_id: NodeId,
     ) -> Result<(), StorageError> {
         let ids = [
             ("cluster", self.cluster_id, cluster_id),
             ("group", self.group_id.into(), group_id.into()),
-            ("node", self.node_id, node_id),
+            ("node", self.node_id.to_u64(), node_id.to_u64()),
         ];
         small_file::check_owner(path, ids)
     }

@@ -29,6 +29,8 @@
 
 use std::collections::BTreeMap;
 
+use ringraft_session::NodeId;
+
 use crate::error::StorageError;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::small_file::{self, COPY_LEN, Copies};
@@ -61,7 +63,7 @@ struct Known {
     skipped: u64,
     /// [`KnownPeers::level`]
     level: u8,
-    peers: Box<[(u64, u64)]>,
+    peers: Box<[(NodeId, u64)]>,
     ancestors: Box<[u64]>,
 }
 
@@ -116,7 +118,7 @@ impl<D: Dir> KnownPeers<D> {
     }
 
     /// The pairs `(node, incarnation)`, ordered by node.
-    pub fn list(&self) -> Vec<(u64, u64)> {
+    pub fn list(&self) -> Vec<(NodeId, u64)> {
         self.known.peers.to_vec()
     }
 
@@ -193,7 +195,7 @@ impl<D: Dir> KnownPeers<D> {
     /// # Errors
     /// The file could not be written. The known peers are those from before, and the new ones must
     /// not be counted.
-    pub fn record(&mut self, incarnations: &[(u64, u64)]) -> Result<(), StorageError> {
+    pub fn record(&mut self, incarnations: &[(NodeId, u64)]) -> Result<(), StorageError> {
         self.record_with_level(incarnations, 0)
     }
 
@@ -203,7 +205,7 @@ impl<D: Dir> KnownPeers<D> {
     /// As for `record`.
     pub fn record_with_level(
         &mut self,
-        incarnations: &[(u64, u64)],
+        incarnations: &[(NodeId, u64)],
         level: u8,
     ) -> Result<(), StorageError> {
         self.record_and_retain(incarnations, level, |_| true)
@@ -216,9 +218,9 @@ impl<D: Dir> KnownPeers<D> {
     /// As for `record`.
     pub fn record_and_retain(
         &mut self,
-        incarnations: &[(u64, u64)],
+        incarnations: &[(NodeId, u64)],
         level: u8,
-        keeps: impl Fn(u64) -> bool,
+        keeps: impl Fn(NodeId) -> bool,
     ) -> Result<(), StorageError> {
         if incarnations
             .iter()
@@ -327,7 +329,7 @@ mod tests {
         let mut peers = open(&memory).expect("no peer is known");
         for (peer, level, lowest) in [(2, 5, 5), (3, 2, 2), (4, 5, 2)] {
             peers
-                .record_with_level(&[(peer, 1)], level)
+                .record_with_level(&[(NodeId(peer), 1)], level)
                 .expect("written");
             peers.record(&[]).expect("nothing is new");
             assert_eq!(open(&memory).expect("sound").level(), lowest);
@@ -339,14 +341,16 @@ mod tests {
         let memory = Memory::new(1);
         let mut peers = open(&memory).expect("no peer is known");
         assert_eq!(peers.list(), []);
-        peers.record(&[(3, 30)]).expect("written");
-        peers.record(&[(2, 20)]).expect("written");
+        peers.record(&[(NodeId(3), 30)]).expect("written");
+        peers.record(&[(NodeId(2), 20)]).expect("written");
         let steps = memory.steps();
-        peers.record(&[(2, 20), (3, 30)]).expect("known");
+        peers
+            .record(&[(NodeId(2), 20), (NodeId(3), 30)])
+            .expect("known");
         assert_eq!(memory.steps(), steps, "nothing is written");
 
         let peers = open(&memory.power_cut(Loss::All)).expect("sound");
-        assert_eq!(peers.list(), [(2, 20), (3, 30)]);
+        assert_eq!(peers.list(), [(NodeId(2), 20), (NodeId(3), 30)]);
     }
 
     #[test]
@@ -355,22 +359,27 @@ mod tests {
         loop {
             let memory = Memory::new(1);
             let mut peers = open(&memory).expect("no peer is known");
-            peers.record(&[(2, 20), (3, 30)]).expect("written");
+            peers
+                .record(&[(NodeId(2), 20), (NodeId(3), 30)])
+                .expect("written");
             memory.fail_at(memory.steps() + steps, Fault::PowerOff);
-            let replaced = peers.record(&[(2, 21)]);
+            let replaced = peers.record(&[(NodeId(2), 21)]);
             for seed in 0..16 {
                 let left = open(&memory.power_cut(Loss::Random(seed))).expect("sound");
                 let pairs = left.list();
-                assert_eq!(pairs[1], (3, 30), "step {steps}");
-                let is_old = replaced.is_err() && pairs[0] == (2, 20);
-                assert!(is_old || pairs[0] == (2, 21), "step {steps}: {left:?}");
+                assert_eq!(pairs[1], (NodeId(3), 30), "step {steps}");
+                let is_old = replaced.is_err() && pairs[0] == (NodeId(2), 20);
+                assert!(
+                    is_old || pairs[0] == (NodeId(2), 21),
+                    "step {steps}: {left:?}"
+                );
             }
             if replaced.is_ok() {
                 break;
             }
             assert_eq!(
                 peers.list(),
-                [(2, 20), (3, 30)],
+                [(NodeId(2), 20), (NodeId(3), 30)],
                 "the old one is known then"
             );
             steps += 1;
@@ -384,21 +393,21 @@ mod tests {
         loop {
             let memory = Memory::new(1);
             let mut peers = open(&memory).expect("no peer is known");
-            peers.record(&[(2, 20)]).expect("written");
+            peers.record(&[(NodeId(2), 20)]).expect("written");
             memory.fail_at(memory.steps() + steps, Fault::PowerOff);
-            let met = peers.record(&[(3, 30), (4, 40)]);
+            let met = peers.record(&[(NodeId(3), 30), (NodeId(4), 40)]);
             for seed in 0..16 {
                 let left = open(&memory.power_cut(Loss::Random(seed))).expect("sound");
                 let least: &[_] = match met {
-                    Ok(()) => &[(2, 20), (3, 30), (4, 40)],
-                    Err(_) => &[(2, 20)],
+                    Ok(()) => &[(NodeId(2), 20), (NodeId(3), 30), (NodeId(4), 40)],
+                    Err(_) => &[(NodeId(2), 20)],
                 };
                 assert!(left.list().starts_with(least), "step {steps}: {left:?}");
             }
             if met.is_ok() {
                 break;
             }
-            assert_eq!(peers.list(), [(2, 20)], "it is not known then");
+            assert_eq!(peers.list(), [(NodeId(2), 20)], "it is not known then");
             steps += 1;
         }
         assert!(steps >= 4, "only {steps} steps");
@@ -410,9 +419,12 @@ mod tests {
         let mut peers = open(&memory).expect("no peer is known");
         assert_eq!(peers.founding(), 0);
         peers.join(0xF0).expect("written");
-        peers.record(&[(2, 20)]).expect("written");
+        peers.record(&[(NodeId(2), 20)]).expect("written");
         let mut peers = open(&memory.power_cut(Loss::All)).expect("sound");
-        assert_eq!((peers.founding(), peers.list()), (0xF0, vec![(2, 20)]));
+        assert_eq!(
+            (peers.founding(), peers.list()),
+            (0xF0, vec![(NodeId(2), 20)])
+        );
         peers.reset(0xF1).expect("written");
         let peers = open(&peers.dir.power_cut(Loss::All)).expect("sound");
         assert_eq!((peers.founding(), peers.list()), (0xF1, vec![]));
@@ -423,7 +435,7 @@ mod tests {
         for at in [0, 8, 13, 14, 20, 4000] {
             let memory = Memory::new(1);
             let mut peers = open(&memory).expect("no peer is known");
-            peers.record(&[(2, 20)]).expect("written");
+            peers.record(&[(NodeId(2), 20)]).expect("written");
             let flip = |at: usize| {
                 let flip = |bytes: &mut [u8]| bytes[at] ^= 4;
                 memory.damage(PEERS_NAME, flip).expect("damaged");
@@ -431,10 +443,13 @@ mod tests {
             for at in [at, at + COPY_LEN] {
                 flip(at);
                 let mut peers = open(&memory).expect("the other copy is good");
-                assert_eq!(peers.list(), [(2, 20)]);
+                assert_eq!(peers.list(), [(NodeId(2), 20)]);
                 assert!(peers.repair_copies().expect("written"), "{at}");
                 let mut peers = open(&memory.power_cut(Loss::All)).expect("sound");
-                assert_eq!((peers.list(), peers.copies), (vec![(2, 20)], Copies::Both));
+                assert_eq!(
+                    (peers.list(), peers.copies),
+                    (vec![(NodeId(2), 20)], Copies::Both)
+                );
                 assert!(!peers.repair_copies().expect("nothing to do"));
             }
             flip(at);

@@ -18,6 +18,8 @@
 
 use std::path::Path;
 
+use ringraft_session::NodeId;
+
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::small_file;
 use crate::medium::File;
@@ -45,7 +47,7 @@ pub struct Vote {
     /// The latest term that the node has seen; 0 in a new directory.
     pub term: u64,
     /// The candidate that got its vote in this term, if any.
-    pub voted_for: Option<u64>,
+    pub voted_for: Option<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,7 +85,7 @@ impl Slot {
             | flag(reset_to.is_some(), RESET);
         out[16..24].copy_from_slice(&self.sequence.to_le_bytes());
         out[24..32].copy_from_slice(&vote.term.to_le_bytes());
-        out[32..40].copy_from_slice(&vote.voted_for.unwrap_or(0).to_le_bytes());
+        out[32..40].copy_from_slice(&vote.voted_for.map_or(0, NodeId::to_u64).to_le_bytes());
         let (reset_index, reset_term) = reset_to.unwrap_or_default();
         let index = truncate_after.unwrap_or(reset_index);
         out[40..48].copy_from_slice(&index.to_le_bytes());
@@ -100,9 +102,11 @@ impl Slot {
         }
         small_file::check_version(bytes, VERSION, path)?;
         let flag = |flag, at| (bytes[14] & flag != 0).then(|| u64_at(bytes, at));
+        // A vote for an id that no node can have still uses up the vote of its term.
+        let candidate = |field| NodeId::from_u64(field).unwrap_or(NodeId::NONE);
         let vote = Vote {
             term: u64_at(bytes, 24),
-            voted_for: flag(VOTED, 32),
+            voted_for: flag(VOTED, 32).map(candidate),
         };
         let state = MetaState {
             vote,
@@ -317,10 +321,10 @@ mod tests {
     use crate::medium::Dir;
     use crate::simulated::memory::{Loss, Memory, MemoryFile};
 
-    fn voted(term: u64, voted_for: u64) -> MetaState {
+    fn voted(term: u64, voted_for: u32) -> MetaState {
         let vote = Vote {
             term,
-            voted_for: Some(voted_for),
+            voted_for: Some(NodeId(voted_for)),
         };
         MetaState {
             vote,

@@ -9,6 +9,8 @@
 //! The checksum covers these 48 bytes, and that of the present file covers 4096, so neither passes
 //! for the other.
 
+use ringraft_session::NodeId;
+
 use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::medium::Dir;
@@ -25,7 +27,7 @@ const COMMITTED: u16 = 2;
 pub(crate) struct OldIdentity {
     pub(crate) cluster_id: u64,
     pub(crate) group_id: u32,
-    pub(crate) node_id: u64,
+    pub(crate) node_id: NodeId,
     pub(crate) incarnation: u64,
     /// All converted files are durable, and some may have replaced the old ones.
     pub(crate) is_committed: bool,
@@ -40,10 +42,11 @@ impl OldIdentity {
             file.read_with_retry(at, &mut bytes).ok()?;
             let version = small_file::version(&bytes);
             let is_known = matches!(version, VERSION | COMMITTED);
+            let node_id = NodeId::from_u64(u64_at(&bytes, 32))?;
             (is_known && small_file::is_intact(&bytes, MAGIC)).then(|| Self {
                 cluster_id: u64_at(&bytes, 16),
                 group_id: u32_at(&bytes, 24),
-                node_id: u64_at(&bytes, 32),
+                node_id,
                 incarnation: u64_at(&bytes, 40),
                 is_committed: version == COMMITTED,
             })
@@ -55,7 +58,7 @@ impl OldIdentity {
         let mut copy = [0; COPY_LEN];
         copy[16..24].copy_from_slice(&self.cluster_id.to_le_bytes());
         copy[24..28].copy_from_slice(&self.group_id.to_le_bytes());
-        copy[32..40].copy_from_slice(&self.node_id.to_le_bytes());
+        copy[32..40].copy_from_slice(&self.node_id.to_u64().to_le_bytes());
         copy[40..48].copy_from_slice(&self.incarnation.to_le_bytes());
         small_file::write_header(&mut copy[..LEN], MAGIC, COMMITTED);
         small_file::replace_copies(dir, name, &copy, true)

@@ -12,7 +12,7 @@ use crate::files::meta::{META_LEN, META_NAME};
 use crate::files::origin::Origin;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::medium::{Dir, File};
-use crate::membership::{Member, Membership};
+use crate::membership::{Member, Membership, node_id_at};
 use crate::migration::names::converted;
 use crate::record::{u16_at, u64_at};
 
@@ -62,12 +62,14 @@ fn convert_meta<D: Dir>(dir: &D) -> Result<(), StorageError> {
 fn convert_peers<D: Dir>(dir: &D) -> Result<(), StorageError> {
     let decode = |bytes: &[u8; COPY_LEN]| {
         let pairs = bytes[PAIRS_AT..].as_chunks::<16>().0.iter();
-        let peers = pairs.take(u16_at(bytes, 14).into()).map(|pair| Member {
-            id: u64_at(pair, 0),
-            incarnation: u64_at(pair, 8),
-            ..Member::default()
+        let peers = pairs.take(u16_at(bytes, 14).into()).map(|pair| {
+            node_id_at(pair, 0).map(|id| Member {
+                id,
+                incarnation: u64_at(pair, 8),
+                ..Member::default()
+            })
         });
-        Membership::new(0, 0, peers.collect())
+        Membership::new(0, 0, peers.collect::<Result<_, _>>()?)
     };
     let (peers, _) = small_file::read_copies(dir, PEERS_NAME, (PEERS_MAGIC, 1), decode)?;
     let (peers, mut copy) = (peers.encode(), [0; COPY_LEN]);

@@ -93,6 +93,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use ringraft_session::NodeId;
+
 use crate::decision::{Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;
@@ -135,7 +137,7 @@ impl<D: Dir> Log<D> {
         mut options: Options,
         cluster_id: u64,
         group_id: u32,
-        node_id: u64,
+        node_id: NodeId,
     ) -> Result<(Log<D>, Recovered), StorageError> {
         options.check()?;
         let root = dir.path("");

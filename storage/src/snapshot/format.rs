@@ -229,14 +229,16 @@ impl Footer {
 
 #[cfg(test)]
 mod tests {
+    use ringraft_session::NodeId;
+
     use super::*;
     use crate::membership::Member;
 
     #[test]
     fn a_header_has_room_for_members_and_service() {
         for address_len in 0..=255 {
-            let address = |id: u64| format!("{id}").repeat(address_len);
-            let members = (1..=3).map(|id| Member::voter(id, address(id)));
+            let address = |id: u32| format!("{id}").repeat(address_len);
+            let members = (1..=3).map(|id| Member::voter(NodeId(id), address(id)));
             for service in ["", "orders", &"x".repeat(ServiceName::MAX)] {
                 let meta = SnapshotMeta {
                     index: 7,

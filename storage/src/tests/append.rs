@@ -25,7 +25,7 @@ fn flushed_records_survive_a_power_failure() {
         found.vote,
         Vote {
             term: 2,
-            voted_for: Some(3)
+            voted_for: Some(NodeId(3))
         }
     );
     assert_eq!(
@@ -130,7 +130,7 @@ fn a_vote_is_flushed_without_records_and_the_newest_counts() {
             left.vote,
             Vote {
                 term,
-                voted_for: Some(2)
+                voted_for: Some(NodeId(2))
             }
         );
     }

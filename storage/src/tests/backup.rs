@@ -24,7 +24,7 @@ impl Fixture {
             let term = 1 + index / 25;
             let mut bytes = Vec::new();
             if index == CHANGE {
-                let members = (1..=3).map(|id| Member::voter(id, format!("old{id}:7100")));
+                let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("old{id}:7100")));
                 let members = Membership::new(0xF0, index, members.collect()).expect("valid");
                 let header = Header {
                     kind: KIND_MEMBERSHIP,
@@ -65,7 +65,7 @@ impl Fixture {
         let identity = HostIdentity {
             cluster_id: 0xC2,
             cluster_name: "new".into(),
-            node_id: 7,
+            node_id: NodeId(7),
         };
         let disk = Disk::new(self.dir.path().join(name));
         HostDirectory::open(disk, &identity, true).expect("a new directory")
@@ -73,7 +73,10 @@ impl Fixture {
 }
 
 fn group(backup: &Backup) -> NewGroup {
-    let members = vec![Member::voter(7, "n7:7100"), Member::voter(8, "n8:7100")];
+    let members = vec![
+        Member::voter(NodeId(7), "n7:7100"),
+        Member::voter(NodeId(8), "n8:7100"),
+    ];
     NewGroup {
         term_step: 0,
         ends_sessions: false,
@@ -105,7 +108,7 @@ fn a_group_begins_with_any_entry_that_a_directory_reaches() {
         let (host, group) = (fixture.host(&upto.to_string()), group(&backup));
         backup.found(&host, &group).expect("created");
         let path = host.group_path(9);
-        let opened = Log::open(Disk::new(&path), small(), 0xC2, 9, 7);
+        let opened = Log::open(Disk::new(&path), small(), 0xC2, 9, NodeId(7));
         let (log, recovered) = opened.expect("it opens");
         assert_eq!(recovered.first_index, snapshot + 1);
         assert_eq!((recovered.last_index, log.last()), (upto, upto));

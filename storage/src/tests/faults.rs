@@ -56,7 +56,7 @@ impl Session {
     fn vote(&mut self, term: u64) -> Result<(), StorageError> {
         self.votes.1 = Vote {
             term,
-            voted_for: Some(1),
+            voted_for: Some(NodeId(1)),
         };
         self.log.save_vote(self.votes.1)
     }
@@ -155,7 +155,7 @@ fn recovered_records_are_durable_even_after_a_failed_flush() {
         log.append_some(entries, 2, 1000);
         let vote = Vote {
             term: 2,
-            voted_for: Some(3),
+            voted_for: Some(NodeId(3)),
         };
         log.save_vote(vote).expect("saved");
         // After the write of term and vote.
@@ -220,7 +220,7 @@ fn a_vote_survives_bit_rot_in_either_copy() {
         for term in 7..10 {
             let vote = Vote {
                 term,
-                voted_for: Some(term % 3),
+                voted_for: Some(NodeId(term as u32 % 3)),
             };
             log.save_vote(vote).expect("saved");
             log.flush();

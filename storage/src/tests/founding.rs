@@ -9,7 +9,7 @@ use crate::record::KIND_MEMBERSHIP;
 use crate::simulated::memory::Loss;
 
 fn three() -> Membership {
-    let members = (1..=3).map(|id| Member::voter(id, format!("n{id}:7100")));
+    let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     Membership::new(0xF3, 0, members.collect()).expect("valid")
 }
 

@@ -21,7 +21,7 @@ const VERSIONS: [&str; 5] = ["v1", "v2", "v3", "v4", "v5"];
 /// The members of group 5, which node 2 founded with two others.
 fn founders() -> Membership {
     let mut members: Vec<_> = (1..=3)
-        .map(|id| Member::voter(id, format!("n{id}:7100")))
+        .map(|id| Member::voter(NodeId(id), format!("n{id}:7100")))
         .collect();
     members[0].priority = Some(100);
     Membership::new(0xF5, 0, members).expect("valid")
@@ -76,7 +76,9 @@ fn written() -> Files {
     let (mut log, _) =
         Log::open(memory.clone(), options_5, CLUSTER, 5, NODE).expect("a new directory");
     let mut peers = log.known_peers();
-    peers.record(&[(1, 0x11), (3, 0x33)]).expect("written");
+    peers
+        .record(&[(NodeId(1), 0x11), (NodeId(3), 0x33)])
+        .expect("written");
     log.append_some(6, 1, 500);
     log.append_runs(4, 2, 500);
     log.vote_for(3, 1);
@@ -94,7 +96,7 @@ fn written() -> Files {
     let (log, found) =
         Log::open(memory.clone(), options_6, CLUSTER, 6, NODE).expect("a new directory");
     let exclusion = Exclusion {
-        by: 1,
+        by: NodeId(1),
         known: 0x22,
         incarnation: found.identity.incarnation,
     };
@@ -187,8 +189,14 @@ fn this_build_opens_every_version() {
         assert_eq!(found.founding, Some(founders()), "{version}");
         let all = [in_term(1, 6, 1), in_term(7, 10, 2)].concat();
         assert_eq!(log.contents(), all, "{version}");
-        assert_eq!((found.vote.term, found.vote.voted_for), (3, Some(1)));
-        assert_eq!(log.known_peers().list(), [(1, 0x11), (3, 0x33)]);
+        assert_eq!(
+            (found.vote.term, found.vote.voted_for),
+            (3, Some(NodeId(1)))
+        );
+        assert_eq!(
+            log.known_peers().list(),
+            [(NodeId(1), 0x11), (NodeId(3), 0x33)]
+        );
         let (id, _) = found.snapshot.expect("the snapshot");
         read_snapshot(&log.snapshots(), id).expect("sound");
         assert_eq!((found.data_loss, found.excluded), (None, None));
@@ -203,6 +211,9 @@ fn this_build_opens_every_version() {
 
         let (log, found) = open(7);
         assert_eq!(log.contents(), in_term(1, 3, 1), "{version}");
-        assert_eq!((found.vote.term, found.vote.voted_for), (2, Some(3)));
+        assert_eq!(
+            (found.vote.term, found.vote.voted_for),
+            (2, Some(NodeId(3)))
+        );
     }
 }

@@ -52,7 +52,7 @@ fn an_intact_directory_has_no_damage() {
         seen.vote(),
         Some(Vote {
             term: 3,
-            voted_for: Some(1)
+            voted_for: Some(NodeId(1))
         })
     );
     let peers = seen.peers.value().map(ToString::to_string);

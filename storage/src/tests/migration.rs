@@ -59,7 +59,7 @@ fn files_of(memory: &Memory) -> Files {
 }
 
 fn founders() -> Membership {
-    let members = (1..=3).map(|id| Member::voter(id, format!("n{id}:7100")));
+    let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     Membership::new(0xF7, 0, members.collect()).expect("valid")
 }
 
@@ -68,7 +68,7 @@ fn try_migrate(memory: &Memory) -> Result<(), StorageError> {
 }
 
 fn open_group(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
-    Log::open(memory.clone(), small(), CLUSTER, 7, 1)
+    Log::open(memory.clone(), small(), CLUSTER, 7, NodeId(1))
 }
 
 fn migrated(files: &Files) -> (Log<Memory>, Recovered) {
@@ -94,7 +94,8 @@ fn log_snapshots_vote_and_peers_are_kept() {
     assert_eq!(found.vote.term, 1);
     let u64_at = |name: &str, at| crate::record::u64_at(&old[name], at);
     assert_eq!(found.identity.incarnation, u64_at("identity", 40));
-    let mut peers = [16, 32].map(|at| (u64_at("peers", at), u64_at("peers", at + 8)));
+    let mut peers =
+        [16, 32].map(|at| (NodeId(u64_at("peers", at) as u32), u64_at("peers", at + 8)));
     peers.sort_unstable();
     assert_eq!(log.known_peers().list(), peers);
     let snapshots = log.snapshots();

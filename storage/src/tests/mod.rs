@@ -42,11 +42,13 @@ use crate::{
 use std::io::{Read as _, Write as _};
 use std::sync::LazyLock;
 
+use ringraft_session::NodeId;
+
 pub(crate) use skip::skip;
 
 pub(crate) const CLUSTER: u64 = 0xC1;
 pub(crate) const GROUP: u32 = 5;
-pub(crate) const NODE: u64 = 2;
+pub(crate) const NODE: NodeId = NodeId(2);
 const RUN_ORIGIN: u64 = 9;
 
 /// A group of one voter: a node without peers.
@@ -94,7 +96,7 @@ pub(crate) fn header(index: u64, term: u64) -> Header {
         index,
         term,
         time_us: index * 1000 + term,
-        origin: NODE,
+        origin: NODE.to_u64(),
         token: index,
         kind: 1,
     }
@@ -147,7 +149,7 @@ pub(crate) trait Story {
     /// Takes a snapshot of all durable records, if there are any. Required before a purge.
     fn snapshot_durable(&mut self) -> Option<SnapshotId>;
     /// Saves a vote for `node` in this term.
-    fn vote_for(&mut self, term: u64, node: u64);
+    fn vote_for(&mut self, term: u64, node: u32);
 }
 
 impl<D: Dir> Story for Log<D> {
@@ -184,10 +186,10 @@ impl<D: Dir> Story for Log<D> {
         Some(taken.expect("taken"))
     }
 
-    fn vote_for(&mut self, term: u64, node: u64) {
+    fn vote_for(&mut self, term: u64, node: u32) {
         self.save_vote(Vote {
             term,
-            voted_for: Some(node),
+            voted_for: Some(NodeId(node)),
         })
         .expect("saved");
     }

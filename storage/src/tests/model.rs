@@ -224,7 +224,7 @@ impl<D: Medium> Session<'_, D> {
             Op::Vote => {
                 let vote = Vote {
                     term: self.model.term,
-                    voted_for: Some(self.model.votes.len() as u64),
+                    voted_for: Some(NodeId(self.model.votes.len() as u32)),
                 };
                 self.log().save_vote(vote).expect("saved");
                 self.model.votes.push(vote);

@@ -210,7 +210,7 @@ fn a_loss_that_the_running_node_has_recorded_is_reported_by_the_next_start() {
 fn an_exclusion_keeps_its_cause() {
     let memory = Memory::new(1);
     let exclusion = Exclusion {
-        by: 1,
+        by: NodeId(1),
         known: 9,
         incarnation: 3,
     };

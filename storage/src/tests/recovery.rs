@@ -457,7 +457,11 @@ fn a_record_of_an_unknown_version_is_refused() {
 fn a_directory_of_another_cluster_group_or_node_is_refused() {
     let memory = Memory::new(3);
     drop(open(&memory));
-    let asked = [(0xC2, GROUP, NODE), (CLUSTER, 6, NODE), (CLUSTER, GROUP, 9)];
+    let asked = [
+        (0xC2, GROUP, NODE),
+        (CLUSTER, 6, NODE),
+        (CLUSTER, GROUP, NodeId(9)),
+    ];
     for ((cluster, group, node), what) in asked.into_iter().zip(["cluster", "group", "node"]) {
         let error = Log::open(memory.clone(), small(), cluster, group, node).err();
         let Some(StorageError::Foreign { kind: which, .. }) = &error else {

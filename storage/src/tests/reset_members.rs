@@ -5,7 +5,7 @@ use crate::simulated::memory::{Fault, Loss};
 
 /// A member of a group of three, which has met the others.
 fn member() -> (Memory, Log<Memory>, Recovered) {
-    let members = (1..=3).map(|id| Member::voter(id, format!("n{id}:7100")));
+    let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     let founding = Membership::new(0xF3, 0, members.collect()).expect("valid");
     let options = Options {
         founding: Some(founding),
@@ -15,7 +15,9 @@ fn member() -> (Memory, Log<Memory>, Recovered) {
     let opened = Log::open(memory.clone(), options, CLUSTER, GROUP, NODE);
     let (mut log, _) = opened.expect("an empty directory");
     let mut peers = log.known_peers();
-    peers.record(&[(1, 10), (3, 30)]).expect("written");
+    peers
+        .record(&[(NodeId(1), 10), (NodeId(3), 30)])
+        .expect("written");
     log.append_some(5, 2, 100);
     log.vote_for(4, 3);
     log.flush();

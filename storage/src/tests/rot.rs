@@ -40,7 +40,9 @@ pub(super) fn offset_of<D: Dir>(log: &Log<D>, index: u64) -> u64 {
 pub(super) fn settled() -> (Memory, Log<Memory>) {
     let (memory, mut log) = three_segments();
     let mut peers = log.known_peers();
-    peers.record(&[(1, 11), (3, 33)]).expect("written");
+    peers
+        .record(&[(NodeId(1), 11), (NodeId(3), 33)])
+        .expect("written");
     log.vote_for(3, 1);
     log.flush();
     log.settle().expect("settled");
@@ -348,7 +350,7 @@ fn a_lost_vote_is_reported_until_it_is_settled() {
                 };
                 assert_eq!((found.vote, log.contents()), (vote, in_term(1, last, 1)));
                 // The node saves the vote that it settles with its peers.
-                log.vote_for(7, NODE);
+                log.vote_for(7, NODE.0);
                 log.flush();
                 let (mut log, found) = try_open(&left.power_cut(Loss::All)).expect("sound");
                 assert_eq!(found.vote.term, 7);
@@ -568,7 +570,9 @@ pub(super) fn settled_small() -> (Memory, Log<Memory>) {
     let memory = Memory::new(7);
     let mut log = open_small(&memory, false).expect("a new log").0;
     let mut peers = log.known_peers();
-    peers.record(&[(1, 11), (3, 33)]).expect("written");
+    peers
+        .record(&[(NodeId(1), 11), (NodeId(3), 33)])
+        .expect("written");
     while log.segments.len() < 3 {
         log.append_some(3, 1, 250);
         log.flush();
@@ -606,7 +610,7 @@ fn any_damaged_byte_is_refused_or_harmless_without_peers() {
                 "{name} at {at}"
             );
             assert!(found.vote == vote, "{name} at {at}: {:?}", found.vote);
-            assert_eq!(log.known_peers().list(), [(1, 11), (3, 33)]);
+            assert_eq!(log.known_peers().list(), [(NodeId(1), 11), (NodeId(3), 33)]);
         }
         Err(StorageError::Corrupt { path, .. }) => {
             assert!(path.ends_with(name), "{name} at {at}: {}", path.display());
@@ -637,7 +641,7 @@ fn any_damaged_byte_heals_with_peers() {
             (true, identity),
             "{name} at {at}"
         );
-        assert_eq!(log.known_peers().list(), [(1, 11), (3, 33)]);
+        assert_eq!(log.known_peers().list(), [(NodeId(1), 11), (NodeId(3), 33)]);
         let lost = found.data_loss.as_ref();
         if log.last() < last {
             assert_eq!(lost.map(|h| h.upto), Some(last), "{name} at {at}");

@@ -9,7 +9,9 @@ use crate::simulated::memory::{Fault, Loss};
 fn directory() -> Memory {
     let (memory, mut log) = new_log();
     let mut peers = log.known_peers();
-    peers.record(&[(1, 10), (3, 30)]).expect("written");
+    peers
+        .record(&[(NodeId(1), 10), (NodeId(3), 30)])
+        .expect("written");
     log.append_some(20, 2, 100);
     log.append_runs(19, 2, 100);
     log.append_some(1, 2, 100);
@@ -72,7 +74,7 @@ fn a_skipped_command_keeps_its_place_and_its_bytes_through_any_power_cut() {
                 }
                 // The group has its new number only with the skipped command.
                 let peers = log.known_peers();
-                assert_eq!(peers.list(), [(1, 10), (3, 30)]);
+                assert_eq!(peers.list(), [(NodeId(1), 10), (NodeId(3), 30)]);
                 assert_eq!(peers.founding() != before, is_skipped);
             }
             if is_done {

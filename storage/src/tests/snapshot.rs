@@ -57,8 +57,8 @@ fn a_snapshot_is_read_back_after_a_restart() {
 #[test]
 fn the_same_state_gives_the_same_bytes_on_every_node() {
     let ids = [1, 2, 3].map(|node| {
-        let memory = Memory::new(node);
-        let (log, _) = Log::open(memory, small(), CLUSTER, GROUP, node).expect("opened");
+        let memory = Memory::new(u64::from(node));
+        let (log, _) = Log::open(memory, small(), CLUSTER, GROUP, NodeId(node)).expect("opened");
         let id = take(&log.snapshots(), 20, 3, 2000).expect("taken");
         let mut source = log.snapshots().source(id).expect("it is there");
         let mut bytes = vec![0; source.len() as usize];
@@ -290,7 +290,7 @@ fn an_unfinished_snapshot_is_removed_when_dropped() {
     other.finish().expect("an empty state");
     assert_eq!(memory.list("snap").expect("listed").len(), 1);
     // The header has room for every membership.
-    let members = (1..15).map(|id| Member::voter(id, "n".repeat(255)));
+    let members = (1..15).map(|id| Member::voter(NodeId(id), "n".repeat(255)));
     let meta = SnapshotMeta {
         membership: Membership::new(0, 0, members.collect()).expect("valid"),
         ..snapshot_meta(6, 1)

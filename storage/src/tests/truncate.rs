@@ -116,7 +116,7 @@ fn a_power_failure_before_any_step_is_safe() {
                 found.vote,
                 Vote {
                     term: 1,
-                    voted_for: Some(3)
+                    voted_for: Some(NodeId(3))
                 }
             );
             // The log is as before or as after the truncation.

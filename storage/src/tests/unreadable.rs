@@ -106,7 +106,7 @@ fn any_unreadable_page_heals_with_peers() {
         let (first, end) = (log.first(), log.last());
         assert_eq!(log.contents(), all[first as usize - 1..end as usize]);
         assert!(first == 1 || first == 6, "{name} at {at}: {first}");
-        assert_eq!(log.known_peers().list(), [(1, 11), (3, 33)]);
+        assert_eq!(log.known_peers().list(), [(NodeId(1), 11), (NodeId(3), 33)]);
         let heal = found.data_loss;
         if end < last {
             let upto = heal.as_ref().map_or(0, |heal| heal.upto);

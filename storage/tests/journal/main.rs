@@ -11,6 +11,7 @@ mod volume;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ringraft_session::NodeId;
 use storage::journal::{JournalOptions, replay};
 use storage::record::{Header, encode_into};
 use storage::{
@@ -46,7 +47,7 @@ fn open(env: &Env, dir: &Path, group: u32) -> (Log<SharedDisk>, Recovered) {
     options.segment_bytes = 128 << 10;
     options.max_record_bytes = 16 << 10;
     let disk = env.disk(dir.join(format!("group-{group}")));
-    Log::open(disk, options, 0xC1, group, 1).expect("it opens")
+    Log::open(disk, options, 0xC1, group, NodeId(1)).expect("it opens")
 }
 
 fn append(log: &mut Log<SharedDisk>, round: u64) {

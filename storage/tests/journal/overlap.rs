@@ -62,7 +62,13 @@ fn cut_with_batches_in_flight(volume: &Volume, cut: &Path, release: &str) -> (u6
     options.on_complete = Some(Arc::new(move || drop(of_callback.lock())));
     options.segment_bytes = 128 << 10;
     options.max_record_bytes = 16 << 10;
-    let opened = Log::open(env.disk(volume.path().join("group-0")), options, 0xC1, 0, 1);
+    let opened = Log::open(
+        env.disk(volume.path().join("group-0")),
+        options,
+        0xC1,
+        0,
+        NodeId(1),
+    );
     let mut log = opened.expect("it opens").0;
     let deadline = Instant::now() + Duration::from_secs(120);
     // A further segment would end the overlap.

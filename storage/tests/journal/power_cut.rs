@@ -143,7 +143,7 @@ fn work(
     let host = HostIdentity {
         cluster_id: 0xC1,
         cluster_name: "test".into(),
-        node_id: 1,
+        node_id: NodeId(1),
     };
     let _locked = HostDirectory::open(Disk::new(&root), &host, true).expect("created");
     let env = Env::start_with(&root, backend, JOURNAL).expect("a flusher");
@@ -182,7 +182,7 @@ fn work(
         }
         let vote = Vote {
             term: round,
-            voted_for: Some(1),
+            voted_for: Some(NodeId(1)),
         };
         logs[1].save_vote(vote).expect("saved");
         commit(&mut logs, round);
@@ -203,7 +203,7 @@ fn work(
 /// Takes a snapshot that is long enough to bypass the page cache. Returns its index.
 fn take_snapshot(log: &Log<SharedDisk>) -> u64 {
     let index = log.durable();
-    let members = vec![Member::voter(1, "n1:7100")];
+    let members = vec![Member::voter(NodeId(1), "n1:7100")];
     let meta = SnapshotMeta {
         index,
         term: 1,

@@ -29,7 +29,9 @@ fn assert_appends_read_nothing<D: Dir>(dir: D) {
     let (folder, mut options) = (dir.path("log"), Options::default());
     options.segment_bytes = SEGMENT_BYTES;
     options.max_record_bytes = 1 << 20;
-    let mut log = Log::open(dir, options, 0xC1, 0, 1).expect("it opens").0;
+    let mut log = Log::open(dir, options, 0xC1, 0, NodeId(1))
+        .expect("it opens")
+        .0;
     // Appends until the next segment of the full length has begun.
     let next_segment = |log: &mut Log<D>| loop {
         let room = log.room();

@@ -5,12 +5,13 @@ mod ports;
 
 use std::time::{Duration, Instant};
 
+use ringraft::NodeId;
 use ringraft::admin::{Answer, Client, Command, Request};
 use ringraft::options::Guard;
 use test_support::wait::{DEADLINE, until_some};
 
 /// A node id that no cluster of these tests has.
-const STRANGER: u64 = 99;
+const STRANGER: u32 = 99;
 
 fn connect(addr: &str, guard: &Guard) -> Client {
     until_some(format_args!("{addr} listens"), || {
@@ -35,12 +36,12 @@ fn administers(addr: &str, guard: &Guard) -> bool {
 struct Impostor(net::Net<Vec<u8>>);
 
 impl Impostor {
-    fn dial(addr: &str, id: u64) -> Self {
+    fn dial(addr: &str, id: u32) -> Self {
         let client = connect(addr, &Guard::default());
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let config = net::Config::new(client.cluster(), id, net::channel::draw_key());
+        let config = net::Config::new(client.cluster(), NodeId(id), net::channel::draw_key());
         let mut net = net::Net::new(config, listener).expect("a network");
-        net.set_named_peers(&[(client.node().0.into(), addr.into())]);
+        net.set_named_peers(&[(client.node(), addr.into())]);
         Self(net)
     }
 

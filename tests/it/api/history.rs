@@ -2,10 +2,10 @@
 
 use std::fs::File;
 
-use ringraft::CapturedState;
 use ringraft::error::Fault;
 use ringraft::machine::{Checkpoint, CheckpointFlush, DurableState};
 use ringraft::status::Status;
+use ringraft::{CapturedState, NodeId};
 
 use super::on_disk::{Tally, fill_and_snapshot, short_log};
 use super::*;
@@ -247,7 +247,7 @@ fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
     // As after a crash before it has met a peer again.
     let disk = storage::Disk::new(places.data_dir(2).join("group-0"));
     let (options, cluster) = (storage::Options::default(), node.status().cluster);
-    let (log, _) = storage::Log::open(disk, options, cluster, 0, 3).expect("an intact log");
+    let (log, _) = storage::Log::open(disk, options, cluster, 0, NodeId(3)).expect("an intact log");
     log.known_peers().reset(0).expect("written");
     log.close().expect("it is closed");
     let node = places.start(2, machines[2].clone());
@@ -265,7 +265,7 @@ fn a_reset_of_the_members_refuses_a_state_with_an_entry_that_the_log_had_lost() 
     stop_all(&nodes);
     let cluster = nodes[0].status().cluster;
     let disk = storage::Disk::new(places.data_dir(0).join("group-0"));
-    let opened = storage::Log::open(disk, storage::Options::default(), cluster, 0, 1);
+    let opened = storage::Log::open(disk, storage::Options::default(), cluster, 0, NodeId(1));
     let (mut log, recovered) = opened.expect("an intact log");
     log.reset_members(&recovered).expect("it is a member");
     log.close().expect("it is closed");

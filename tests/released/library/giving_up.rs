@@ -4,6 +4,7 @@
 
 use std::fs;
 
+use ringraft::NodeId;
 use storage::{Disk, Log, Member, Membership, Options};
 
 use super::open_log;
@@ -33,9 +34,9 @@ fn record() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for name in ["before", "after"] {
         let (group, mut options) = (dir.path().join(name), Options::default());
-        let founders = [1, 2, 3].map(|id| Member::voter(id, format!("127.0.0.1:{id}")));
+        let founders = [1, 2, 3].map(|id| Member::voter(NodeId(id), format!("127.0.0.1:{id}")));
         options.founding = Some(Membership::new(1, 0, founders.into()).expect("valid"));
-        let opened = Log::open(Disk::new(&group), options, CLUSTER, 0, 1);
+        let opened = Log::open(Disk::new(&group), options, CLUSTER, 0, NodeId(1));
         let mut log = opened.expect("it opens").0;
         log.lost_records(LOST_INDEX, 2).expect("written");
         let give_up = || log.origin_files().give_up_founding(CLUSTER, 5);

@@ -21,6 +21,7 @@ use storage::{
 };
 
 use crate::flow::links::handoff::slot::Slot;
+use crate::types::NodeId;
 use crate::wire::level::Level;
 
 /// The group that this directory belongs to from now on (`storage::Membership::founding`).
@@ -49,9 +50,9 @@ pub(crate) type SetGeneration = Arc<dyn Fn(u16) -> Result<(), StorageError> + Se
 pub(crate) struct Update {
     pub(crate) group: Option<NewGroup>,
     /// Peers, each with the incarnation of its directory.
-    pub(crate) incarnations: Vec<(u64, u64)>,
+    pub(crate) incarnations: Vec<(NodeId, u64)>,
     /// The ids of the peers that stay in the file.
-    pub(crate) kept: Vec<u64>,
+    pub(crate) kept: Vec<NodeId>,
     /// This node takes no part any more.
     pub(crate) exclusion: Option<(Exclusion, ExclusionCause)>,
 }
@@ -201,7 +202,7 @@ impl<D: Dir> PeerFiles<D> {
 
     /// The peers on disk, for the simulator's checks.
     #[cfg(feature = "sim")]
-    pub(crate) fn known(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn known(&self) -> Vec<(NodeId, u64)> {
         self.known.list()
     }
 }

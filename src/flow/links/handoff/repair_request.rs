@@ -15,17 +15,18 @@ use ringbuf::Waker;
 use storage::scrub::record_repair::Fetch;
 
 use crate::flow::links::handoff::slot::Slot;
+use crate::types::NodeId;
 
 /// The records that are needed.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
     pub(crate) records: Fetch,
     /// Peers that have sent unusable records.
-    pub(crate) not_from: Vec<u64>,
+    pub(crate) not_from: Vec<NodeId>,
 }
 
 /// A peer and the records that it sent, or why no peer sent any.
-pub(crate) type Answer = Result<(u64, Vec<u8>), String>;
+pub(crate) type Answer = Result<(NodeId, Vec<u8>), String>;
 
 pub(crate) struct RepairRequest {
     request: Slot<Wanted>,

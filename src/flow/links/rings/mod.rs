@@ -35,6 +35,7 @@ use storage::lock::Mutex;
 use storage::{Membership, SnapshotId};
 
 use crate::raft::{Delays, Message};
+use crate::types::NodeId;
 use crate::wire::time::TimeMessage;
 use crate::wire::transfer::TransferMessage;
 
@@ -252,7 +253,7 @@ pub(crate) enum LogOperation {
     /// Remove all entries after `after`.
     Truncate { after: u64 },
     /// Save the term and the vote.
-    Vote { term: u64, vote: Option<u64> },
+    Vote { term: u64, vote: Option<NodeId> },
     /// Replace the whole log by the snapshot of (index, term).
     Install { index: u64, term: u64 },
     /// The log lacks acknowledged entries, up to this index and term.
@@ -297,14 +298,14 @@ impl LogWrite {
 /// acknowledgements and heartbeats.
 #[derive(Debug)]
 pub(crate) struct SendSmall {
-    pub(crate) to: u64,
+    pub(crate) to: NodeId,
     pub(crate) message: Message,
 }
 
 impl SendSmall {
     pub(crate) fn slot() -> Self {
         Self {
-            to: 0,
+            to: NodeId::NONE,
             message: Message::HeartbeatReply { term: 0, round: 0 },
         }
     }
@@ -339,13 +340,13 @@ pub(crate) enum Order {
     /// The answer to `PeerEvent::Outranked`: whether the log is empty, and stays so.
     Yield { is_empty: bool },
     /// The committed entry `index` conflicts with that of `leader`.
-    Diverged { leader: u64, index: u64 },
+    Diverged { leader: NodeId, index: u64 },
 }
 
 /// Ring 5, `send_bulk`: entries and forwarded proposals.
 #[derive(Debug)]
 pub(crate) struct SendBulk {
-    pub(crate) to: u64,
+    pub(crate) to: NodeId,
     pub(crate) message: BulkMessage,
     pub(crate) bytes: Vec<u8>,
 }
@@ -353,7 +354,7 @@ pub(crate) struct SendBulk {
 impl SendBulk {
     pub(crate) fn slot() -> Self {
         Self {
-            to: 0,
+            to: NodeId::NONE,
             message: BulkMessage::Nothing,
             bytes: Vec::new(),
         }
@@ -410,7 +411,7 @@ pub(crate) enum PeerEvent {
 /// Ring 6, `in_small`.
 #[derive(Debug)]
 pub(crate) struct InSmall {
-    pub(crate) from: u64,
+    pub(crate) from: NodeId,
     pub(crate) event: PeerEvent,
     /// The bytes that a follower attached to its acknowledgement; mostly empty.
     pub(crate) ack_metadata: Vec<u8>,
@@ -419,7 +420,7 @@ pub(crate) struct InSmall {
 impl InSmall {
     pub(crate) fn slot() -> Self {
         Self {
-            from: 0,
+            from: NodeId::NONE,
             event: PeerEvent::Down,
             ack_metadata: Vec::new(),
         }
@@ -447,7 +448,7 @@ pub(crate) enum InBulkMessage {
 /// Ring 7, `in_bulk`.
 #[derive(Debug)]
 pub(crate) struct InBulk {
-    pub(crate) from: u64,
+    pub(crate) from: NodeId,
     pub(crate) message: InBulkMessage,
     pub(crate) body: Vec<u8>,
     /// The summary of the records, if the message is an append.
@@ -467,7 +468,7 @@ pub(crate) struct RecordSummary {
 impl InBulk {
     pub(crate) fn slot(batch_bytes: usize) -> Self {
         Self {
-            from: 0,
+            from: NodeId::NONE,
             message: InBulkMessage::Nothing,
             body: Vec::with_capacity(batch_bytes),
             records: RecordSummary::default(),
@@ -492,9 +493,9 @@ pub(crate) enum ApplyEvent {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SnapshotRequest {
     /// The leader of `term` asks for a snapshot to be sent to `to`.
-    Send { to: u64, term: u64 },
+    Send { to: NodeId, term: u64 },
     /// The leader needs the cold entries from `first` on in memory, for sending to `peer`.
-    Load { peer: u64, first: u64 },
+    Load { peer: NodeId, first: u64 },
     /// The answer to [`TransferEvent::Downloaded`].
     Verdict {
         index: u64,
@@ -506,7 +507,7 @@ pub(crate) enum SnapshotRequest {
 /// Ring 11, `send_transfer`.
 #[derive(Debug)]
 pub(crate) struct SendTransfer {
-    pub(crate) to: u64,
+    pub(crate) to: NodeId,
     pub(crate) message: TransferMessage,
     /// The payload of a bulk message. The buffer is reused unless its last contents are still being
     /// sent.
@@ -516,7 +517,7 @@ pub(crate) struct SendTransfer {
 impl SendTransfer {
     pub(crate) fn slot() -> Self {
         Self {
-            to: 0,
+            to: NodeId::NONE,
             message: NO_MESSAGE,
             bytes: Arc::default(),
         }
@@ -526,7 +527,7 @@ impl SendTransfer {
 /// Ring 12, `in_transfer`.
 #[derive(Debug)]
 pub(crate) struct InTransfer {
-    pub(crate) from: u64,
+    pub(crate) from: NodeId,
     pub(crate) message: TransferMessage,
     pub(crate) bytes: Vec<u8>,
 }
@@ -534,7 +535,7 @@ pub(crate) struct InTransfer {
 impl InTransfer {
     pub(crate) fn slot() -> Self {
         Self {
-            from: 0,
+            from: NodeId::NONE,
             message: NO_MESSAGE,
             bytes: Vec::new(),
         }
@@ -566,14 +567,14 @@ pub(crate) enum TransferEvent {
     /// The transfer of the snapshot of `index` to `to` has begun, or has got to `bytes`.
     /// `None`: the offer has no answer yet.
     Advanced {
-        to: u64,
+        to: NodeId,
         index: u64,
         bytes: Option<u64>,
     },
     /// The peer `to` has received the snapshot.
-    Sent { to: u64, index: u64 },
+    Sent { to: NodeId, index: u64 },
     /// The answer to [`SnapshotRequest::Load`].
-    Loaded { peer: u64, first: u64, last: u64 },
+    Loaded { peer: NodeId, first: u64, last: u64 },
     /// The snapshot for `to` could not be sent.
-    Failed { to: u64 },
+    Failed { to: NodeId },
 }

@@ -37,7 +37,7 @@ impl NodeIdentity {
         Self {
             id,
             group: context.config.group.id,
-            origin: u64::from(id.0) << 32 | u64::from(context.nonce as u32),
+            origin: id.to_u64() << 32 | u64::from(context.nonce as u32),
             machine: format_of(machine),
             settings: settings.into(),
             unproven_state: match &state.gap {

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use storage::lock::RwLock;
 
 use crate::flow::links::shared::pass_time::PassTime;
-use crate::raft::{Id, Lags};
+use crate::raft::Lags;
+use crate::types::NodeId;
 
 #[derive(Debug, Default)]
 pub(crate) struct PublishedLags {
@@ -32,7 +33,7 @@ pub(crate) struct PublishedLags {
 impl PublishedLags {
     /// Returns whether other hosts are slow than before.
     pub(crate) fn set(&self, lags: Option<&Arc<Lags>>) -> bool {
-        fn slow(lags: Option<&Arc<Lags>>) -> &[Id] {
+        fn slow(lags: Option<&Arc<Lags>>) -> &[NodeId] {
             lags.map_or(&[], |lags| &lags.slow)
         }
         let Some(known) = self.try_get().filter(|it| it.as_ref() != lags) else {

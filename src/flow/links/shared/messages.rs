@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use storage::lock::Mutex;
 
 use crate::lazy_deque::LazyDeque;
+use crate::types::NodeId;
 
 /// Most messages that wait.
 const MAX_MESSAGES: usize = 1024;
@@ -27,7 +28,7 @@ struct Queues {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    messages: LazyDeque<(u32, Box<[u8]>)>,
+    messages: LazyDeque<(NodeId, Box<[u8]>)>,
     bytes: usize,
 }
 
@@ -38,17 +39,17 @@ impl Messages {
     }
 
     /// Adds a message of node `from`.
-    pub(crate) fn push(&self, from: u32, message: &[u8]) {
+    pub(crate) fn push(&self, from: NodeId, message: &[u8]) {
         let message = message.into();
         self.with(|queues| queues.received.add(from, message));
     }
 
-    pub(crate) fn next(&self) -> Option<(u32, Box<[u8]>)> {
+    pub(crate) fn next(&self) -> Option<(NodeId, Box<[u8]>)> {
         self.with(|queues| queues.received.take())
     }
 
     /// Adds a message for node `to`. The caller wakes the network stage.
-    pub(crate) fn send(&self, to: u32, message: &[u8]) {
+    pub(crate) fn send(&self, to: NodeId, message: &[u8]) {
         let message = message.into();
         self.with(|queues| {
             queues.outgoing.add(to, message);
@@ -61,7 +62,7 @@ impl Messages {
         self.has_outgoing.load(Ordering::Acquire)
     }
 
-    pub(crate) fn next_outgoing(&self) -> Option<(u32, Box<[u8]>)> {
+    pub(crate) fn next_outgoing(&self) -> Option<(NodeId, Box<[u8]>)> {
         self.with(|queues| {
             let next = queues.outgoing.take();
             self.has_outgoing.store(next.is_some(), Ordering::Release);
@@ -72,7 +73,7 @@ impl Messages {
 
 impl Waiting {
     /// The oldest messages are lost if there are too many.
-    fn add(&mut self, peer: u32, message: Box<[u8]>) {
+    fn add(&mut self, peer: NodeId, message: Box<[u8]>) {
         self.bytes += message.len();
         self.messages.push_back((peer, message));
         while self.messages.len() > 1
@@ -82,7 +83,7 @@ impl Waiting {
         }
     }
 
-    fn take(&mut self) -> Option<(u32, Box<[u8]>)> {
+    fn take(&mut self) -> Option<(NodeId, Box<[u8]>)> {
         let (from, message) = self.messages.pop_front()?;
         self.bytes -= message.len();
         Some((from, message))
@@ -97,12 +98,12 @@ mod tests {
     fn the_oldest_are_lost_when_nobody_takes_them() {
         let messages = Messages::default();
         for count in 0..MAX_MESSAGES as u32 + 2 {
-            messages.push(count, b"");
+            messages.push(NodeId(count), b"");
         }
-        assert_eq!(messages.next(), Some((2, [].into())));
-        messages.push(6, b"!");
-        messages.push(7, &vec![0; MAX_BYTES]);
-        assert_eq!(messages.next().map(|(from, _)| from), Some(7));
+        assert_eq!(messages.next(), Some((NodeId(2), [].into())));
+        messages.push(NodeId(6), b"!");
+        messages.push(NodeId(7), &vec![0; MAX_BYTES]);
+        assert_eq!(messages.next().map(|(from, _)| from), Some(NodeId(7)));
         assert_eq!(messages.next(), None);
     }
 }

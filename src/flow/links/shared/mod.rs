@@ -420,7 +420,7 @@ impl Shared {
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let leader = self.consensus.role().leader();
-        (leader != 0 && !self.is_out()).then_some(NodeId(leader))
+        leader.filter(|_| !self.is_out())
     }
 
     /// Term, role and leader of one moment.
@@ -429,7 +429,7 @@ impl Shared {
         if self.is_out() {
             (term, Role::Follower, None)
         } else {
-            (term, role, (leader != 0).then_some(NodeId(leader)))
+            (term, role, leader)
         }
     }
 

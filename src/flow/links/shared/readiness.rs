@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 
 use storage::lock::Mutex;
 
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::wire::ready::ReadyMessage;
 
 #[derive(Debug, Default)]
@@ -22,14 +22,14 @@ pub(crate) struct Readiness {
 #[derive(Debug, Default)]
 struct Exchange {
     /// At most one message for each peer.
-    outgoing: Vec<(u64, ReadyMessage)>,
+    outgoing: Vec<(NodeId, ReadyMessage)>,
     /// Peer and token of the last question, and the way to the thread that waits.
-    asked: Option<((u64, u64), Sender<bool>)>,
+    asked: Option<((NodeId, u64), Sender<bool>)>,
 }
 
 impl Readiness {
     /// Asks whether `peer` is in order and has applied `index`. The caller wakes the network stage.
-    pub(crate) fn ask(&self, peer: u64, token: u64, index: Index) -> Receiver<bool> {
+    pub(crate) fn ask(&self, peer: NodeId, token: u64, index: Index) -> Receiver<bool> {
         let (sender, answer) = mpsc::channel();
         self.with(|exchange| exchange.asked = Some(((peer, token), sender)));
         self.send(peer, ReadyMessage::Question { token, index });
@@ -39,7 +39,7 @@ impl Readiness {
     #[cold]
     pub(crate) fn receive(
         &self,
-        peer: u64,
+        peer: NodeId,
         message: ReadyMessage,
         is_ready: impl FnOnce(Index) -> bool,
     ) {
@@ -62,14 +62,14 @@ impl Readiness {
     }
 
     #[cold]
-    pub(crate) fn take_outgoing(&self) -> Vec<(u64, ReadyMessage)> {
+    pub(crate) fn take_outgoing(&self) -> Vec<(NodeId, ReadyMessage)> {
         self.with(|exchange| {
             self.has_outgoing.store(false, Ordering::Release);
             std::mem::take(&mut exchange.outgoing)
         })
     }
 
-    fn send(&self, peer: u64, message: ReadyMessage) {
+    fn send(&self, peer: NodeId, message: ReadyMessage) {
         self.with(|exchange| {
             exchange.outgoing.retain(|(to, _)| *to != peer);
             exchange.outgoing.push((peer, message));

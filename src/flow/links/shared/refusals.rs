@@ -2,6 +2,7 @@
 //! direction, and those of *non-peers*: an unknown process, or a second one with the id of a peer.
 
 use crate::status::RefusalStatus;
+use crate::types::NodeId;
 use crate::util::sparse::Sparse;
 
 const MAX_REFUSALS: usize = 64;
@@ -42,9 +43,8 @@ struct Shown {
 }
 
 impl Shown {
-    fn is_of_connection(&self, peer: u64) -> bool {
-        u64::from(self.status.peer.0) == peer
-            && matches!(self.lifetime, Lifetime::Connection { .. })
+    fn is_of_connection(&self, peer: NodeId) -> bool {
+        self.status.peer == peer && matches!(self.lifetime, Lifetime::Connection { .. })
     }
 }
 
@@ -98,21 +98,19 @@ impl Refusals {
     }
 
     /// Hides the refusal on a connection that neither side needs, or shows it again.
-    pub(crate) fn set_hidden(&self, peer: u64, is_hidden: bool) {
+    pub(crate) fn set_hidden(&self, peer: NodeId, is_hidden: bool) {
         let mut all = self.0.lock();
         if let Some(shown) = all.iter_mut().find(|it| it.is_of_connection(peer)) {
             shown.is_hidden = is_hidden;
         }
     }
 
-    pub(crate) fn clear(&self, peer: u64) {
-        self.0
-            .lock()
-            .retain(|it| u64::from(it.status.peer.0) != peer);
+    pub(crate) fn clear(&self, peer: NodeId) {
+        self.0.lock().retain(|it| it.status.peer != peer);
     }
 
     /// The peer has disconnected. Any other refusal with its id replaces what is left of this one.
-    pub(crate) fn disconnected(&self, peer: u64) {
+    pub(crate) fn disconnected(&self, peer: NodeId) {
         for shown in self.0.lock().iter_mut() {
             if let Lifetime::Connection { until_us } = shown.lifetime
                 && shown.is_of_connection(peer)
@@ -124,13 +122,13 @@ impl Refusals {
     }
 
     /// The peer has disconnected, or closed the group.
-    pub(crate) fn clear_connection(&self, peer: u64) {
+    pub(crate) fn clear_connection(&self, peer: NodeId) {
         self.0.lock().retain(|it| !it.is_of_connection(peer));
     }
 
     /// Ends the refusals of the peers that have left. Those of non-peers end by themselves.
-    pub(crate) fn clear_former(&self, has_left: impl Fn(u64) -> bool) {
-        let stays = |it: &Shown| it.lifetime.is_non_peer() || !has_left(it.status.peer.0.into());
+    pub(crate) fn clear_former(&self, has_left: impl Fn(NodeId) -> bool) {
+        let stays = |it: &Shown| it.lifetime.is_non_peer() || !has_left(it.status.peer);
         self.0.lock().retain(stays);
     }
 }
@@ -138,7 +136,6 @@ impl Refusals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::NodeId;
 
     fn status(peer: u32, reason: &str) -> RefusalStatus {
         RefusalStatus {
@@ -156,7 +153,7 @@ mod tests {
         };
         let notes = [("a", None), ("a", Some(0)), ("a", Some(0)), ("b", Some(0))];
         assert_eq!(notes.map(warns), [false, true, false, true]);
-        refusals.clear(2);
+        refusals.clear(NodeId(2));
         let in_turns = ["a", "b", "a", "b"].map(|reason| (reason, Some(2)));
         assert_eq!(in_turns.map(warns), [false, false, true, false]);
     }
@@ -167,8 +164,8 @@ mod tests {
         let lifetime = Lifetime::Connection { until_us: 5 };
         refusals.note(0, status(2, "a"), lifetime, None);
         assert_eq!(refusals.shown(9), [status(2, "a")]);
-        refusals.disconnected(2);
-        refusals.clear_connection(2);
+        refusals.disconnected(NodeId(2));
+        refusals.clear_connection(NodeId(2));
         assert_eq!(refusals.shown(4), [status(2, "a")]);
         assert_eq!(refusals.shown(5), []);
     }

@@ -52,7 +52,7 @@ impl Report {
     pub(crate) fn has_peers(&self) -> bool {
         let members = self.members.get();
         let mut others = members.members().iter();
-        others.any(|member| member.id != u64::from(self.node.0))
+        others.any(|member| member.id != self.node)
     }
 
     /// The peers as the leader last saw them, to be updated; `None` while another thread copies

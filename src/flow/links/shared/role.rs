@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use crate::event::notifier::Changes;
 use crate::status::Role;
+use crate::types::NodeId;
 
 #[derive(Debug, Default)]
 struct Published {
@@ -50,23 +51,23 @@ impl PublishedRole {
         role_of(self.0.role_and_leader.load(Ordering::Acquire))
     }
 
-    /// Term, role and leader (0 when none is known) of one moment.
-    pub(crate) fn read(&self) -> (u64, Role, u32) {
+    /// Term, role and leader, if one is known, of one moment.
+    pub(crate) fn read(&self) -> (u64, Role, Option<NodeId>) {
         loop {
             let before = self.0.writes.load(Ordering::Acquire);
             let term = self.0.term.load(Ordering::Acquire);
             let role_and_leader = self.0.role_and_leader.load(Ordering::Acquire);
             fence(Ordering::Acquire);
             if before.is_multiple_of(2) && self.0.writes.load(Ordering::Relaxed) == before {
-                return (term, role_of(role_and_leader), role_and_leader as u32);
+                return (term, role_of(role_and_leader), leader_of(role_and_leader));
             }
             std::thread::yield_now();
         }
     }
 
-    /// The id of the leader; 0 when none is known.
-    pub(crate) fn leader(&self) -> u32 {
-        self.0.role_and_leader.load(Ordering::Acquire) as u32
+    /// The leader, if one is known.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        leader_of(self.0.role_and_leader.load(Ordering::Acquire))
     }
 
     /// When role, term or leader last changed, by the node's clock.
@@ -99,9 +100,9 @@ impl PublishedRole {
 }
 
 impl RoleWriter {
-    pub(crate) fn publish(&mut self, term: u64, role: Role, leader: Option<u64>, now_us: u64) {
+    pub(crate) fn publish(&mut self, term: u64, role: Role, leader: Option<NodeId>, now_us: u64) {
         let Self(published, changes) = self;
-        let role_and_leader = (role as u64) << 32 | leader.unwrap_or(0) & 0xffff_ffff;
+        let role_and_leader = (role as u64) << 32 | leader.map_or(0, NodeId::to_u64);
         if published.term.load(Ordering::Relaxed) == term
             && published.role_and_leader.load(Ordering::Relaxed) == role_and_leader
         {
@@ -143,6 +144,10 @@ impl RoleWriter {
             self.0.is_quiescent.store(is_quiescent, Ordering::Relaxed);
         }
     }
+}
+
+fn leader_of(role_and_leader: u64) -> Option<NodeId> {
+    Some(NodeId(role_and_leader as u32)).filter(|leader| *leader != NodeId::NONE)
 }
 
 fn role_of(role_and_leader: u64) -> Role {

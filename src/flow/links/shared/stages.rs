@@ -108,8 +108,7 @@ impl ConsensusCells {
 
     /// Publishes a member, and a version that the member has not announced.
     pub(crate) fn set_lacking(&self, _: &ConsensusWriter, lacking: Option<(NodeId, u16)>) {
-        let bits =
-            |(member, version): (NodeId, u16)| u64::from(version) << 32 | u64::from(member.0);
+        let bits = |(member, version): (NodeId, u16)| u64::from(version) << 32 | member.to_u64();
         self.lacking
             .store(lacking.map_or(0, bits), Ordering::Relaxed);
     }

@@ -8,7 +8,6 @@ use crate::event::members_of;
 use crate::flow::links::shared::Shared;
 use crate::life_cycle::members::open_seats;
 use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
-use crate::types::NodeId;
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::level::Level;
 
@@ -82,7 +81,7 @@ impl Shared {
         let change = ChangeStatus::new(&members, committed, is_awaited);
         let log_bytes = self.reader().used_bytes_from(0);
         let levels = &self.network.levels;
-        let common_level = levels.common(&self.report.members.get(), self.identity.id.0.into());
+        let common_level = levels.common(&self.report.members.get(), self.identity.id);
         let version_in_force = self.apply.versions.in_force();
         Status {
             id: self.identity.id,
@@ -122,9 +121,7 @@ impl Shared {
             version_in_force,
             version_held_back_by: self.consensus.version_held_back_by(version_in_force),
             founding: self.report.members.get().founding,
-            open_seats: open_seats(&self.report.members.get())
-                .map(NodeId::from_wide)
-                .collect(),
+            open_seats: open_seats(&self.report.members.get()).collect(),
             members,
             change,
             peers,
@@ -140,7 +137,7 @@ impl Shared {
             removed: self.consensus.is_removed(),
             excluded: self.report.exclusion().cloned(),
             is_member: self.life_cycle.flags().is_member,
-            is_returning: (self.report.members.get().member(self.identity.id.0.into()))
+            is_returning: (self.report.members.get().member(self.identity.id))
                 .is_some_and(storage::Member::is_returning_voter),
             listed: self.life_cycle.listed(),
             list_problem: self.life_cycle.list_problem(),

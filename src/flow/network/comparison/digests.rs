@@ -10,7 +10,7 @@ use crate::flow::links::writers::NetworkWriter;
 use crate::flow::network::comparison::outputs::OutputComparison;
 use crate::flow::network::comparison::states::{Comparison, Finding};
 use crate::flow::network::link::Link;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::wire::digest::{self, DIGEST, DigestMessage, OUTPUTS, OutputsMessage};
 
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ impl DigestExchange {
         self.has_work || digests.has_new()
     }
 
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(super) fn peer_up(&mut self, peer: NodeId) {
         if let Some(comparison) = &mut self.comparison {
             let StatesAndOutputs { states, outputs } = &mut **comparison;
             states.peer_up(peer);
@@ -49,7 +49,7 @@ impl DigestExchange {
         &mut self,
         shared: &Shared,
         writer: &NetworkWriter,
-        peer: u64,
+        peer: NodeId,
         message: DigestMessage,
     ) {
         self.has_work = true;
@@ -59,12 +59,12 @@ impl DigestExchange {
         };
         if finding.differs {
             shared.digests.count_mismatch(writer);
-            if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer) {
+            if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer.to_u64()) {
                 let ((node, group), index) = (shared.ids(), finding.index);
                 tracing::warn!(
                     node,
                     group,
-                    peer,
+                    peer = peer.0,
                     index,
                     suppressed,
                     "states differ: the peer's digest differs from this node's at this index. A node that differs from a majority \
@@ -80,7 +80,7 @@ impl DigestExchange {
         &mut self,
         shared: &Shared,
         writer: &NetworkWriter,
-        peer: u64,
+        peer: NodeId,
         message: OutputsMessage,
     ) {
         self.has_work = true;
@@ -100,12 +100,12 @@ impl DigestExchange {
             return;
         };
         shared.digests.count_mismatch(writer);
-        if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer) {
+        if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer.to_u64()) {
             let (node, group) = shared.ids();
             tracing::warn!(
                 node,
                 group,
-                peer,
+                peer = peer.0,
                 first = after + 1,
                 last = index,
                 suppressed,
@@ -135,7 +135,7 @@ impl DigestExchange {
         link: &mut impl Link,
     ) -> usize {
         let members = shared.report.members.get();
-        let id = shared.identity.id.0.into();
+        let id = shared.identity.id;
         for own in shared.digests.take(writer) {
             let StatesAndOutputs { states, outputs } = self.comparison();
             outputs.begin(id, (own.index, own.outputs), &members);

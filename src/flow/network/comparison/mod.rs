@@ -18,7 +18,7 @@ use crate::flow::network::comparison::digests::DigestExchange;
 use crate::flow::network::comparison::term_check::TermCheck;
 use crate::flow::network::link::Link;
 use crate::raft::Append;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::wire::digest::{DigestMessage, OutputsMessage};
 use crate::wire::entry_mark::MarkMessage;
 
@@ -30,7 +30,7 @@ pub(super) struct Comparisons {
 
 impl Comparisons {
     /// A peer counts from now on. It may be another process than before, so it is compared anew.
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(super) fn peer_up(&mut self, peer: NodeId) {
         self.digests.peer_up(peer);
         self.terms.peer_up(peer);
     }
@@ -41,7 +41,7 @@ impl Comparisons {
     pub(super) fn shares_first_entry(
         &mut self,
         watermarks: &Watermarks,
-        leader: u64,
+        leader: NodeId,
         log: &Reader,
     ) -> bool {
         let is_empty = watermarks.last.get() == 0;
@@ -50,7 +50,7 @@ impl Comparisons {
 
     /// Call this before the consensus stage gets the append, which may replace entries.
     #[inline]
-    pub(super) fn on_append(&mut self, leader: u64, append: &Append, log: &Reader) {
+    pub(super) fn on_append(&mut self, leader: NodeId, append: &Append, log: &Reader) {
         self.terms.on_append(leader, append, log);
     }
 
@@ -58,7 +58,7 @@ impl Comparisons {
     pub(super) fn on_entry_mark(
         &mut self,
         consensus: &ConsensusCells,
-        peer: u64,
+        peer: NodeId,
         message: MarkMessage,
         log: &Reader,
     ) -> Option<Index> {
@@ -71,7 +71,7 @@ impl Comparisons {
         &mut self,
         shared: &Shared,
         writer: &NetworkWriter,
-        peer: u64,
+        peer: NodeId,
         message: DigestMessage,
     ) {
         self.digests.receive(shared, writer, peer, message);
@@ -81,7 +81,7 @@ impl Comparisons {
         &mut self,
         shared: &Shared,
         writer: &NetworkWriter,
-        peer: u64,
+        peer: NodeId,
         message: OutputsMessage,
     ) {
         self.digests.receive_outputs(shared, writer, peer, message);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use storage::Membership;
 
 use crate::flow::links::shared::digests::KEPT;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::wire::digest::{OutputDigest, OutputsMessage};
 
 /// A comparison with a peer.
@@ -28,14 +28,19 @@ pub(super) struct OutputComparison {
     own: VecDeque<(Index, OutputDigest)>,
     has_outputs: bool,
     /// The last comparison with each member on its present connection.
-    last: BTreeMap<u64, Compared>,
+    last: BTreeMap<NodeId, Compared>,
     /// The messages to send, each with its peer.
-    pub(super) outgoing: Vec<(u64, OutputsMessage)>,
+    pub(super) outgoing: Vec<(NodeId, OutputsMessage)>,
 }
 
 impl OutputComparison {
     /// Node `own`, this one, has a new digest.
-    pub(super) fn begin(&mut self, own: u64, digest: (Index, OutputDigest), members: &Membership) {
+    pub(super) fn begin(
+        &mut self,
+        own: NodeId,
+        digest: (Index, OutputDigest),
+        members: &Membership,
+    ) {
         self.has_outputs |= digest.1.sum != 0;
         if self.own.len() == KEPT || !self.has_outputs {
             self.own.pop_front();
@@ -47,7 +52,7 @@ impl OutputComparison {
         }
     }
 
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(super) fn peer_up(&mut self, peer: NodeId) {
         self.last.remove(&peer); // It may be another process.
         if let Some(latest) = self.own.back() {
             self.send(peer, *latest, true);
@@ -58,7 +63,7 @@ impl OutputComparison {
     /// which they do.
     pub(super) fn hear(
         &mut self,
-        peer: u64,
+        peer: NodeId,
         message: OutputsMessage,
         members: &Membership,
     ) -> Option<Index> {
@@ -88,7 +93,7 @@ impl OutputComparison {
         }
     }
 
-    fn send(&mut self, peer: u64, (index, outputs): (Index, OutputDigest), asks: bool) {
+    fn send(&mut self, peer: NodeId, (index, outputs): (Index, OutputDigest), asks: bool) {
         if self.has_outputs {
             self.outgoing.push((
                 peer,
@@ -103,6 +108,6 @@ impl OutputComparison {
     }
 }
 
-fn is_member(members: &Membership, id: u64) -> bool {
+fn is_member(members: &Membership, id: NodeId) -> bool {
     members.members().iter().any(|member| member.id == id)
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use storage::{Member, Membership};
 
 use crate::flow::links::shared::digests::KEPT;
-use crate::types::{Index, StateDigest};
+use crate::types::{Index, NodeId, StateDigest};
 use crate::wire::digest::DigestMessage;
 
 /// The known digests of the nodes' states after one entry.
@@ -21,7 +21,7 @@ struct Tally {
     version: u32,
     own: u64,
     /// The digests of this version by node, including this node.
-    values: BTreeMap<u64, u64>,
+    values: BTreeMap<NodeId, u64>,
 }
 
 /// The result of comparing a digest.
@@ -40,14 +40,14 @@ pub(crate) struct Comparison {
     /// The latest tallies, oldest first.
     tallies: VecDeque<Tally>,
     /// The messages to send, each with its peer.
-    pub(crate) outgoing: Vec<(u64, DigestMessage)>,
+    pub(crate) outgoing: Vec<(NodeId, DigestMessage)>,
 }
 
 impl Comparison {
     /// Starts comparing a new digest of this node, whose id is `own`.
     pub(crate) fn begin(
         &mut self,
-        own: u64,
+        own: NodeId,
         (index, digest): (Index, StateDigest),
         members: &Membership,
     ) -> Finding {
@@ -70,7 +70,7 @@ impl Comparison {
         finding
     }
 
-    pub(crate) fn peer_up(&mut self, peer: u64) {
+    pub(crate) fn peer_up(&mut self, peer: NodeId) {
         let latest = self.tallies.back().map(|tally| (peer, tally.message(true)));
         self.outgoing.extend(latest);
     }
@@ -78,7 +78,7 @@ impl Comparison {
     /// Takes the digest of a peer. `None`: the digest shows nothing new.
     pub(crate) fn hear(
         &mut self,
-        peer: u64,
+        peer: NodeId,
         message: DigestMessage,
         members: &Membership,
     ) -> Option<Finding> {
@@ -106,7 +106,7 @@ impl Tally {
     }
 
     /// Compares the digest of `node` with this node's digest and with the voters' digests.
-    fn finding(&self, node: u64, members: &Membership) -> Finding {
+    fn finding(&self, node: NodeId, members: &Membership) -> Finding {
         let value = self.values[&node];
         let has_majority_of = |votes: fn(&Member) -> bool| {
             let voters = members.members().iter().filter(|member| votes(member));
@@ -131,7 +131,7 @@ mod tests {
 
     /// Voters 1 to 3, and learner 4.
     fn members() -> Membership {
-        let mut members: Vec<Member> = (1..=4).map(|id| Member::voter(id, "")).collect();
+        let mut members: Vec<Member> = (1..=4).map(|id| Member::voter(NodeId(id), "")).collect();
         (members[3].voter, members[3].learner) = (false, true);
         Membership::new(7, 0, members).expect("four members")
     }
@@ -148,16 +148,16 @@ mod tests {
     /// Node 1 has the digest 0xa of version 1 after entry 7.
     fn begun() -> Comparison {
         let mut comparison = Comparison::default();
-        let finding = comparison.begin(1, (7, message(7, 1, 0xa).digest), &members());
+        let finding = comparison.begin(NodeId(1), (7, message(7, 1, 0xa).digest), &members());
         assert_eq!(finding.is_with_majority, None);
         comparison
     }
 
     /// Whether node 1 is with the majority after each of these digests.
-    fn verdicts(members: &Membership, told: &[(u64, u64)]) -> Vec<Option<bool>> {
+    fn verdicts(members: &Membership, told: &[(u32, u64)]) -> Vec<Option<bool>> {
         let mut comparison = begun();
-        let hear = |&(peer, value): &(u64, u64)| {
-            let finding = comparison.hear(peer, message(7, 1, value), members);
+        let hear = |&(peer, value): &(u32, u64)| {
+            let finding = comparison.hear(NodeId(peer), message(7, 1, value), members);
             finding.expect("it is new").is_with_majority
         };
         told.iter().map(hear).collect()
@@ -181,7 +181,7 @@ mod tests {
         let member = |id| Member {
             voter: id >= 3,
             outgoing: id <= 3,
-            ..Member::voter(id, "")
+            ..Member::voter(NodeId(id), "")
         };
         let mut joint = Membership::new(7, 5, (1..=5).map(member).collect()).expect("members");
         joint.joint = true;
@@ -192,8 +192,14 @@ mod tests {
     #[test]
     fn digests_of_another_entry_or_version_are_not_compared() {
         let mut comparison = begun();
-        assert_eq!(comparison.hear(2, message(8, 1, 0xb), &members()), None);
-        assert_eq!(comparison.hear(2, message(7, 2, 0xb), &members()), None);
+        assert_eq!(
+            comparison.hear(NodeId(2), message(8, 1, 0xb), &members()),
+            None
+        );
+        assert_eq!(
+            comparison.hear(NodeId(2), message(7, 2, 0xb), &members()),
+            None
+        );
     }
 
     #[test]
@@ -201,14 +207,17 @@ mod tests {
         let mut comparison = begun();
         let asked = message(7, 1, 0xa);
         let sent = std::mem::take(&mut comparison.outgoing);
-        assert_eq!(sent, [2, 3, 4].map(|peer| (peer, asked)));
+        assert_eq!(sent, [2, 3, 4].map(|peer| (NodeId(peer), asked)));
         let answer = DigestMessage {
             asks: false,
             ..asked
         };
-        comparison.hear(2, asked, &members());
-        comparison.hear(3, answer, &members());
-        comparison.peer_up(4);
-        assert_eq!(comparison.outgoing, [(2, answer), (4, asked)]);
+        comparison.hear(NodeId(2), asked, &members());
+        comparison.hear(NodeId(3), answer, &members());
+        comparison.peer_up(NodeId(4));
+        assert_eq!(
+            comparison.outgoing,
+            [(NodeId(2), answer), (NodeId(4), asked)]
+        );
     }
 }

@@ -31,39 +31,59 @@ use storage::{Reader, record};
 
 use crate::flow::network::link::Link;
 use crate::raft::Append;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::wire::entry_mark::{self, ENTRY_MARK, EntryMark, MarkMessage};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct TermCheck {
     /// The highest term of an append that has fitted.
     term: u64,
     /// The sender of that append; 0 if it has reconnected since.
-    leader: u64,
+    leader: NodeId,
     first_entry: FirstEntry,
     /// The messages to send, each with its peer.
-    outgoing: Vec<(u64, MarkMessage)>,
+    outgoing: Vec<(NodeId, MarkMessage)>,
+}
+
+impl Default for TermCheck {
+    fn default() -> Self {
+        Self {
+            term: 0,
+            leader: NodeId::NONE,
+            first_entry: FirstEntry::default(),
+            outgoing: Vec::new(),
+        }
+    }
 }
 
 /// The comparison of entry 1, on a tentative node.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct FirstEntry {
     /// The leader that was asked last. A node id has 32 bits, and a host keeps one for each group.
-    leader: u32,
+    leader: NodeId,
     /// That leader's answer, on its present connection, had no contradiction.
     is_shared: bool,
 }
 
+impl Default for FirstEntry {
+    fn default() -> Self {
+        Self {
+            leader: NodeId::NONE,
+            is_shared: false,
+        }
+    }
+}
+
 impl FirstEntry {
-    fn was_asked_of(self, peer: u64) -> bool {
-        u64::from(self.leader) == peer
+    fn was_asked_of(self, peer: NodeId) -> bool {
+        self.leader == peer
     }
 }
 
 impl TermCheck {
-    pub(super) fn peer_up(&mut self, peer: u64) {
+    pub(super) fn peer_up(&mut self, peer: NodeId) {
         if self.leader == peer {
-            self.leader = 0;
+            self.leader = NodeId::NONE;
         }
         if self.first_entry.was_asked_of(peer) {
             self.first_entry.is_shared = false;
@@ -73,14 +93,14 @@ impl TermCheck {
     /// Returns whether entry 1 is known not to contradict the leader's, and asks otherwise.
     pub(super) fn compare_first_entry(
         &mut self,
-        leader: u64,
+        leader: NodeId,
         is_empty: bool,
         log: &Reader,
     ) -> bool {
         let is_known =
             is_empty || self.first_entry.was_asked_of(leader) && self.first_entry.is_shared;
         self.first_entry = FirstEntry {
-            leader: leader as u32,
+            leader,
             is_shared: is_known,
         };
         if !is_known && let Some(mark) = mark_at(log, 1) {
@@ -92,14 +112,14 @@ impl TermCheck {
 
     /// Starts a check at the first append of a term or a connection.
     #[inline]
-    pub(super) fn on_append(&mut self, peer: u64, append: &Append, log: &Reader) {
+    pub(super) fn on_append(&mut self, peer: NodeId, append: &Append, log: &Reader) {
         if (append.term, peer) != (self.term, self.leader) && self.term <= append.term {
             self.ask(peer, append, log);
         }
     }
 
     #[cold]
-    fn ask(&mut self, leader: u64, append: &Append, log: &Reader) {
+    fn ask(&mut self, leader: NodeId, append: &Append, log: &Reader) {
         let from = append.prev_index;
         let differs = |mark: EntryMark| mark.term != append.prev_term;
         if log.written() < from || mark_at(log, from).is_some_and(differs) {
@@ -118,7 +138,7 @@ impl TermCheck {
     /// leader of `own_term`. `leads`: whether this node leads a term.
     pub(super) fn receive(
         &mut self,
-        peer: u64,
+        peer: NodeId,
         MarkMessage { mark: theirs, asks }: MarkMessage,
         own_term: u64,
         leads: impl FnOnce(u64) -> bool,
@@ -205,7 +225,7 @@ mod tests {
     /// A log such as `1a 2a 2b`: each entry has its term, and a letter for the process that has
     /// created it.
     fn log_of(entries: &str) -> Log<Memory> {
-        let opened = Log::open(Memory::new(1), Options::default(), 1, 1, 1);
+        let opened = Log::open(Memory::new(1), Options::default(), 1, 1, NodeId(1));
         let mut log = opened.expect("an empty directory").0;
         for (index, entry) in (1..).zip(entries.split_whitespace()) {
             let header = record::Header {
@@ -244,16 +264,16 @@ mod tests {
         let (mut follower, mut leader) = (TermCheck::default(), TermCheck::default());
         for index in [theirs.written(), prev] {
             let prev_term = mark_at(&theirs, index).map_or(0, |mark| mark.term);
-            follower.on_append(1, &append(5, index, prev_term), &own);
+            follower.on_append(NodeId(1), &append(5, index, prev_term), &own);
         }
         for (_, question) in std::mem::take(&mut follower.outgoing) {
             assert_eq!(
-                leader.receive(2, question, 5, |term| term == 5, &theirs),
+                leader.receive(NodeId(2), question, 5, |term| term == 5, &theirs),
                 None
             );
         }
         let mut answers = leader.outgoing.into_iter();
-        answers.find_map(|(_, answer)| follower.receive(1, answer, term, |_| false, &own))
+        answers.find_map(|(_, answer)| follower.receive(NodeId(1), answer, term, |_| false, &own))
     }
 
     #[test]
@@ -294,9 +314,9 @@ mod tests {
             check.on_append(peer, &append(term, 1, 1), &log.reader());
             check.outgoing.pop().is_some()
         };
-        assert!(asks(&mut check, 1, 2) && !asks(&mut check, 1, 2));
-        check.peer_up(1);
-        assert!(asks(&mut check, 1, 2) && asks(&mut check, 3, 3));
-        assert!(!asks(&mut check, 1, 2), "a deposed leader");
+        assert!(asks(&mut check, NodeId(1), 2) && !asks(&mut check, NodeId(1), 2));
+        check.peer_up(NodeId(1));
+        assert!(asks(&mut check, NodeId(1), 2) && asks(&mut check, NodeId(3), 3));
+        assert!(!asks(&mut check, NodeId(1), 2), "a deposed leader");
     }
 }

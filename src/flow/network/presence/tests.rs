@@ -24,6 +24,12 @@ fn member(group: u32, incarnation: u64) -> Announcement {
     }
 }
 
+impl Default for Presence {
+    fn default() -> Self {
+        Self::new(NodeId::NONE)
+    }
+}
+
 #[derive(Default)]
 struct Host {
     presence: Presence,
@@ -69,7 +75,7 @@ impl Pair {
             self.connections += 1;
         }
         self.hosts[side].connection = Some(self.connections);
-        self.hosts[side].presence.connected(1 - side as u64);
+        self.hosts[side].presence.connected(other_id(side));
         self.events(side);
     }
 
@@ -77,7 +83,7 @@ impl Pair {
         if self.hosts[side].connection.take() == Some(self.connections) {
             self.connections += 1; // Nothing can arrive on it any more.
         }
-        self.hosts[side].presence.disconnected(1 - side as u64);
+        self.hosts[side].presence.disconnected(other_id(side));
         self.events(side);
         assert!(self.hosts[side].up.is_empty());
     }
@@ -105,7 +111,7 @@ impl Pair {
         let (from, to) = if side == 0 { (one, two) } else { (two, one) };
         let connection = from.connection;
         from.presence.send(|peer, kind, head| {
-            assert_eq!(peer, 1 - side as u64);
+            assert_eq!(peer, other_id(side));
             let has_room = room > 0;
             if has_room {
                 room -= 1;
@@ -128,7 +134,7 @@ impl Pair {
         if let Some((connection, kind, head)) = host.incoming.pop_front()
             && host.connection == Some(connection)
         {
-            let received = host.presence.received(1 - side as u64, kind, &head);
+            let received = host.presence.received(other_id(side), kind, &head);
             assert_eq!(received, Ok(()));
             self.events(side);
         }
@@ -137,7 +143,7 @@ impl Pair {
     /// Takes the events of a side as its groups would, and checks their order.
     fn events(&mut self, side: usize) {
         let host = &mut self.hosts[side];
-        let other = 1 - side as u64;
+        let other = other_id(side);
         while let Some((group, event)) = host.presence.next_event() {
             assert!(
                 host.open.contains_key(&group),
@@ -219,7 +225,7 @@ impl Pair {
             let up: Vec<_> = self.hosts[side].up.iter().map(|(g, i)| (*g, *i)).collect();
             let theirs = expected.iter().map(|(g, of)| (*g, of[1 - side]));
             assert_eq!(up, theirs.collect::<Vec<_>>(), "side {side}");
-            let lacking: Vec<u32> = self.hosts[side].presence.lacks(1 - side as u64).collect();
+            let lacking: Vec<u32> = self.hosts[side].presence.lacks(other_id(side)).collect();
             let open = self.hosts[side].open.keys().copied();
             let is_missing = |group: &u32| !self.hosts[1 - side].open.contains_key(group);
             assert_eq!(lacking, open.filter(is_missing).collect::<Vec<_>>());
@@ -313,11 +319,17 @@ fn a_group_is_up_only_after_its_announcement_was_sent() {
     pair.open(1, |_| {}, 2);
     pair.send(1, usize::MAX);
     pair.receive(0);
-    assert!(!pair.hosts[0].presence.is_up(1, 2), "it has sent nothing");
+    assert!(
+        !pair.hosts[0].presence.is_up(NodeId(1), 2),
+        "it has sent nothing"
+    );
     pair.send(0, 0);
-    assert!(!pair.hosts[0].presence.is_up(1, 2), "there was no room");
+    assert!(
+        !pair.hosts[0].presence.is_up(NodeId(1), 2),
+        "there was no room"
+    );
     pair.send(0, 1);
-    assert!(pair.hosts[0].presence.is_up(1, 2));
+    assert!(pair.hosts[0].presence.is_up(NodeId(1), 2));
 }
 
 #[test]
@@ -415,17 +427,25 @@ fn a_peer_with_too_many_groups_keeps_those_within_the_limit() {
             .collect();
         errors.extend(
             presence
-                .received(1, ANNOUNCE, &presence::announce(&rows))
+                .received(NodeId(1), ANNOUNCE, &presence::announce(&rows))
                 .err(),
         );
     }
     assert_eq!(errors, [PresenceError::TooManyGroups]);
-    assert_eq!(presence.peers[&1].groups.len(), MAX_PEER_GROUPS);
-    assert!(presence.is_up(1, 0));
+    assert_eq!(presence.peers[&NodeId(1)].groups.len(), MAX_PEER_GROUPS);
+    assert!(presence.is_up(NodeId(1), 0));
     // Closed groups make room.
     for group in 1..=1000 {
-        let withdrawn = presence.received(1, WITHDRAW, presence::withdraw(group).as_ref());
+        let withdrawn = presence.received(NodeId(1), WITHDRAW, presence::withdraw(group).as_ref());
         assert_eq!(withdrawn, Ok(()));
     }
-    assert_eq!(presence.peers[&1].groups.len(), MAX_PEER_GROUPS - 1000);
+    assert_eq!(
+        presence.peers[&NodeId(1)].groups.len(),
+        MAX_PEER_GROUPS - 1000
+    );
+}
+
+/// The id of the host that is not on `side`.
+fn other_id(side: usize) -> NodeId {
+    NodeId(1 - side as u32)
 }

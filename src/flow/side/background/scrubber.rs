@@ -25,7 +25,7 @@ use crate::config::Config;
 use crate::flow::links::handoff::repair_request::{RepairRequest, Wanted};
 use crate::flow::links::shared::Shared;
 use crate::flow::side::background::damage::Findings;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 use crate::util::clock::micros;
 
 /// A step of a pass reads what the host's rate allows in this time, and at most one piece.
@@ -60,7 +60,7 @@ struct Repair<D: Dir> {
     records: RecordRepair<D>,
     damage: Damage,
     /// Peers that have sent unusable records.
-    not_from: Vec<u64>,
+    not_from: Vec<NodeId>,
     requests: u32,
 }
 
@@ -278,7 +278,7 @@ impl<D: Dir> Scrubber<D> {
                 tracing::warn!(
                     node,
                     group,
-                    peer = from,
+                    peer = from.0,
                     "record for a repair unusable: {why}"
                 );
                 repair.not_from.push(from);

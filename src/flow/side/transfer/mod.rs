@@ -283,7 +283,7 @@ impl<D: Dir> Transfer<D> {
 
     /// The peers on disk, for the simulator's checks.
     #[cfg(feature = "sim")]
-    pub(crate) fn known_peers(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn known_peers(&self) -> Vec<(NodeId, u64)> {
         self.peer_files.known()
     }
 
@@ -340,7 +340,7 @@ impl<D: Dir> Tools<D> {
 
     /// Sends a message without bytes. The message is dropped if the ring is full; callers check for
     /// room where a loss matters.
-    fn send(&mut self, to: u64, message: TransferMessage) {
+    fn send(&mut self, to: NodeId, message: TransferMessage) {
         let _ = self.outputs.send.try_send(|slot| {
             slot.to = to;
             slot.message = message;
@@ -357,10 +357,10 @@ impl<D: Dir> Tools<D> {
 }
 
 /// The status of a transfer that has moved from one offset to another.
-fn status(peer: u64, id: SnapshotId, (from, to): (u64, u64), took_us: u64) -> TransferStatus {
+fn status(peer: NodeId, id: SnapshotId, (from, to): (u64, u64), took_us: u64) -> TransferStatus {
     let moved = u128::from(to.saturating_sub(from)) * 1_000_000;
     TransferStatus {
-        peer: NodeId::from_wide(peer),
+        peer,
         index: id.index,
         bytes: to,
         of_bytes: id.bytes,

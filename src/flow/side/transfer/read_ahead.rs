@@ -13,7 +13,7 @@ use storage::{Dir, Reader};
 
 use crate::flow::links::rings::TransferEvent;
 use crate::flow::side::transfer::Tools;
-use crate::types::Index;
+use crate::types::{Index, NodeId};
 
 /// The bytes that are read at a time without pauses.
 const LONG_PIECE_BYTES: u64 = 2 << 20;
@@ -29,7 +29,7 @@ pub(super) struct ReadAhead {
 }
 
 struct CatchUp {
-    peer: u64,
+    peer: NodeId,
     /// The first entry of the next piece.
     next: Index,
     /// The consensus stage waits for that piece.
@@ -52,7 +52,7 @@ impl ReadAhead {
         &mut self,
         tools: &Tools<D>,
         now_us: u64,
-        peer: u64,
+        peer: NodeId,
         first: Index,
     ) {
         self.jobs

@@ -12,6 +12,7 @@ use crate::flow::links::rings::TransferEvent;
 use crate::flow::links::shared::failures::Work;
 use crate::flow::side::transfer::{Tools, status};
 use crate::status::TransferStatus;
+use crate::types::NodeId;
 use crate::wire::transfer::{Refusal, TransferMessage};
 
 /// Minimum acknowledgements per window.
@@ -21,12 +22,12 @@ pub(super) struct Receiving<D: Dir> {
     download: Option<Box<Download<D>>>,
     /// A complete snapshot and its sender, which gets `Done` once the core has installed the
     /// snapshot.
-    complete: Option<Box<(u64, SnapshotId)>>,
+    complete: Option<Box<(NodeId, SnapshotId)>>,
 }
 
 /// The snapshot that is being received.
 struct Download<D: Dir> {
-    from: u64,
+    from: NodeId,
     id: SnapshotId,
     incoming: Incoming<D>,
     began_at: u64,
@@ -57,7 +58,13 @@ impl<D: Dir> Default for Receiving<D> {
 }
 
 impl<D: Dir> Receiving<D> {
-    pub(super) fn offered(&mut self, tools: &mut Tools<D>, now_us: u64, from: u64, id: SnapshotId) {
+    pub(super) fn offered(
+        &mut self,
+        tools: &mut Tools<D>,
+        now_us: u64,
+        from: NodeId,
+        id: SnapshotId,
+    ) {
         if id.index <= tools.shared.watermarks.committed.get() {
             // This node has caught up meanwhile, or was never behind.
             tools.send(from, TransferMessage::Done { id });
@@ -91,11 +98,11 @@ impl<D: Dir> Receiving<D> {
                 }
                 let offset = incoming.offset();
                 let (node, group) = tools.shared.ids();
-                if let Some(suppressed) = tools.begun_log.allow(now_us, from) {
+                if let Some(suppressed) = tools.begun_log.allow(now_us, from.to_u64()) {
                     tracing::info!(
                         node,
                         group,
-                        peer = from,
+                        peer = from.0,
                         offset,
                         suppressed,
                         "snapshot {id} is being received"
@@ -125,7 +132,7 @@ impl<D: Dir> Receiving<D> {
         &mut self,
         tools: &mut Tools<D>,
         now_us: u64,
-        from: u64,
+        from: NodeId,
         id: SnapshotId,
         offset: u64,
         bytes: &[u8],
@@ -234,7 +241,7 @@ impl<D: Dir> Receiving<D> {
         match marked.and_then(|()| incoming.finish()) {
             Ok(_) => {
                 let (node, group) = tools.shared.ids();
-                tracing::info!(node, group, peer = from, "snapshot {id} received");
+                tracing::info!(node, group, peer = from.0, "snapshot {id} received");
                 tools.space.note_received();
                 self.report_received(tools, from, id);
             }
@@ -243,7 +250,7 @@ impl<D: Dir> Receiving<D> {
     }
 
     /// Reports a complete snapshot to the core.
-    fn report_received(&mut self, tools: &mut Tools<D>, from: u64, id: SnapshotId) {
+    fn report_received(&mut self, tools: &mut Tools<D>, from: NodeId, id: SnapshotId) {
         match tools.space.snapshots.open(id) {
             Ok(reader) => {
                 self.complete = Some(Box::new((from, id)));
@@ -306,18 +313,18 @@ impl<D: Dir> Download<D> {
 }
 
 /// Reports to the sender why its snapshot could not be received.
-fn refuse<D: Dir>(tools: &mut Tools<D>, to: u64, id: SnapshotId, error: &StorageError) {
+fn refuse<D: Dir>(tools: &mut Tools<D>, to: NodeId, id: SnapshotId, error: &StorageError) {
     if error.is_disk_full() {
         tools.space.note_no_room(id); // For the next offer.
     }
     tools.shared.report_failure(Work::Receive, id.index, error);
     let now_us = tools.shared.clock.now_us();
-    if let Some(suppressed) = tools.failed_log.allow(now_us, to) {
+    if let Some(suppressed) = tools.failed_log.allow(now_us, to.to_u64()) {
         let (node, group) = tools.shared.ids();
         tracing::warn!(
             node,
             group,
-            peer = to,
+            peer = to.0,
             suppressed,
             "snapshot not stored: {id}: {error}"
         );

@@ -11,6 +11,7 @@ use storage::scrub::record_repair::{NotFetched, RecordSource};
 
 use crate::flow::links::handoff::repair_request::{RepairRequest, Wanted};
 use crate::flow::side::transfer::{CHUNK_BYTES, Tools};
+use crate::types::NodeId;
 use crate::wire::transfer::TransferMessage;
 
 /// Maximum requests of peers answered in one turn; their senders repeat the others.
@@ -31,8 +32,8 @@ pub(super) struct Records<D: Dir> {
 struct Fetch {
     wanted: Wanted,
     /// The peers still to be asked, the next one last. A peer that does not answer is asked twice.
-    left: Vec<u64>,
-    asked: u64,
+    left: Vec<NodeId>,
+    asked: NodeId,
     until_us: u64,
     /// Why each peer so far had no records.
     failures: Vec<String>,
@@ -52,7 +53,7 @@ impl<D: Dir> Records<D> {
     pub(super) fn requested(
         &mut self,
         tools: &mut Tools<D>,
-        to: u64,
+        to: NodeId,
         (first, last, bytes): (u64, u64, u64),
     ) {
         if self.answers >= MAX_ANSWERS {
@@ -67,7 +68,7 @@ impl<D: Dir> Records<D> {
         tracing::info!(
             node,
             group,
-            peer = to,
+            peer = to.0,
             first,
             "records requested for a repair: {read:?}"
         );
@@ -87,7 +88,7 @@ impl<D: Dir> Records<D> {
         &mut self,
         tools: &mut Tools<D>,
         now_us: u64,
-        from: u64,
+        from: NodeId,
         answer: TransferMessage,
         bytes: &[u8],
     ) {
@@ -124,16 +125,16 @@ impl<D: Dir> Records<D> {
             return 0;
         }
         if let Some(wanted) = self.repair_request.take() {
-            let leader = tools.shared.leader().map(|leader| u64::from(leader.0));
+            let leader = tools.shared.leader();
             let (own, members) = (tools.shared.identity.id, tools.shared.report.members.get());
             let peers = members.members().iter().map(|member| member.id);
-            let mut peers: Vec<u64> = peers.filter(|peer| *peer != u64::from(own.0)).collect();
+            let mut peers: Vec<NodeId> = peers.filter(|peer| *peer != own).collect();
             peers.retain(|peer| !wanted.not_from.contains(peer));
             peers.sort_by_key(|peer| Some(*peer) == leader);
             self.fetch = Some(Box::new(Fetch {
                 wanted,
                 left: peers.repeat(2),
-                asked: 0,
+                asked: NodeId::NONE,
                 until_us: 0,
                 failures: Vec::new(),
             }));
@@ -158,7 +159,7 @@ impl<D: Dir> Records<D> {
         let Some(fetch) = &mut self.fetch else {
             return;
         };
-        let has_failed = |peer: u64| {
+        let has_failed = |peer: NodeId| {
             let prefix = format!("node {peer}: ");
             let mut failures = fetch.failures.iter();
             failures.any(|failure| failure.starts_with(&prefix))

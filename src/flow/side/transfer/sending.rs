@@ -15,6 +15,7 @@ use storage::{Dir, SnapshotId, SnapshotSource, StorageError};
 use crate::flow::links::rings::TransferEvent;
 use crate::flow::side::transfer::{Tools, status};
 use crate::status::{Role, TransferStatus};
+use crate::types::NodeId;
 use crate::util::shared_window::Share;
 use crate::wire::transfer::{Refusal, TransferMessage};
 
@@ -33,7 +34,7 @@ pub(super) struct Sending<D: Dir> {
     /// At most one for each follower.
     abandoned: Vec<Abandoned>,
     /// Followers whose snapshot is being taken, because the newest one only marks a checkpoint.
-    waiting: Vec<u64>,
+    waiting: Vec<NodeId>,
     /// The leadership term that requested them; they end with it.
     term: u64,
     /// The last turn. The stage keeps looking at the commits while followers wait.
@@ -42,7 +43,7 @@ pub(super) struct Sending<D: Dir> {
 
 /// A snapshot in flight to one follower.
 struct Upload<D: Dir> {
-    to: u64,
+    to: NodeId,
     id: SnapshotId,
     source: SnapshotSource<D>,
     /// The offset that the follower requested first; `None` until it answers the offer.
@@ -71,7 +72,7 @@ struct Upload<D: Dir> {
 /// An upload that has ended with questions in flight. Their answers name only the snapshot, so the
 /// next upload of it has to expect them.
 struct Abandoned {
-    to: u64,
+    to: NodeId,
     id: SnapshotId,
     /// The questions are lost with this connection.
     connection: u32,
@@ -92,7 +93,7 @@ impl<D: Dir> Default for Sending<D> {
 
 impl<D: Dir> Sending<D> {
     /// The leader of `term` asks for a snapshot for the follower `to`.
-    pub(super) fn begin(&mut self, tools: &mut Tools<D>, now_us: u64, to: u64, term: u64) {
+    pub(super) fn begin(&mut self, tools: &mut Tools<D>, now_us: u64, to: NodeId, term: u64) {
         if term != self.term {
             self.abandon_all(tools);
             self.term = term;
@@ -114,13 +115,19 @@ impl<D: Dir> Sending<D> {
         self.offer_newest(tools, now_us, to);
     }
 
-    fn offer_newest(&mut self, tools: &mut Tools<D>, now_us: u64, to: u64) {
+    fn offer_newest(&mut self, tools: &mut Tools<D>, now_us: u64, to: NodeId) {
         let source = newest_usable(tools).map(|id| (id, tools.space.snapshots.source(id)));
         match source {
             Some((id, Ok(source))) => {
                 let (node, group) = tools.shared.ids();
-                if let Some(suppressed) = tools.begun_log.allow(now_us, to) {
-                    tracing::info!(node, group, peer = to, suppressed, "snapshot {id} offered");
+                if let Some(suppressed) = tools.begun_log.allow(now_us, to.to_u64()) {
+                    tracing::info!(
+                        node,
+                        group,
+                        peer = to.0,
+                        suppressed,
+                        "snapshot {id} offered"
+                    );
                 }
                 let mut upload = Upload {
                     to,
@@ -174,7 +181,7 @@ impl<D: Dir> Sending<D> {
     }
 
     /// The questions about this snapshot that the follower may still answer from its last upload.
-    fn take_questions(&mut self, tools: &Tools<D>, to: u64, id: SnapshotId) -> u32 {
+    fn take_questions(&mut self, tools: &Tools<D>, to: NodeId, id: SnapshotId) -> u32 {
         let at = self.abandoned.iter().position(|old| old.to == to);
         at.map(|at| self.abandoned.swap_remove(at))
             .filter(|old| {
@@ -188,7 +195,7 @@ impl<D: Dir> Sending<D> {
         &mut self,
         tools: &mut Tools<D>,
         now_us: u64,
-        from: u64,
+        from: NodeId,
         answer: TransferMessage,
     ) {
         let Some(at) = self.uploads.iter().position(|upload| upload.to == from) else {
@@ -213,7 +220,7 @@ impl<D: Dir> Sending<D> {
             }
             TransferMessage::Done { id } if id == upload.id => {
                 self.uploads.swap_remove(at);
-                tracing::info!(node, group, peer = from, "snapshot {id} delivered");
+                tracing::info!(node, group, peer = from.0, "snapshot {id} delivered");
                 tools.report(TransferEvent::Sent {
                     to: from,
                     index: id.index,
@@ -227,11 +234,11 @@ impl<D: Dir> Sending<D> {
                 match why {
                     Refusal::Corrupt => tools.suspect(id, &"its follower found it corrupt"),
                     Refusal::Receiver => {
-                        if let Some(suppressed) = tools.failed_log.allow(now_us, from) {
+                        if let Some(suppressed) = tools.failed_log.allow(now_us, from.to_u64()) {
                             tracing::warn!(
                                 node,
                                 group,
-                                peer = from,
+                                peer = from.0,
                                 suppressed,
                                 "snapshot refused by the follower: it could not store {id}, see its log"
                             );
@@ -352,11 +359,11 @@ impl<D: Dir> Upload<D> {
         } else if idle_us >= tools.times.give_up_us {
             let (node, group) = tools.shared.ids();
             let (peer, id) = (self.to, self.id);
-            if let Some(suppressed) = tools.failed_log.allow(now_us, peer) {
+            if let Some(suppressed) = tools.failed_log.allow(now_us, peer.to_u64()) {
                 tracing::warn!(
                     node,
                     group,
-                    peer,
+                    peer = peer.0,
                     suppressed,
                     "snapshot not delivered: {id} makes no progress"
                 );
@@ -392,9 +399,7 @@ impl<D: Dir> Upload<D> {
     /// Whether the follower answers heartbeats.
     fn is_heard(&self, tools: &Tools<D>) -> bool {
         let peers = tools.shared.report.peers();
-        peers
-            .iter()
-            .any(|peer| u64::from(peer.id.0) == self.to && peer.active)
+        peers.iter().any(|peer| peer.id == self.to && peer.active)
     }
 
     /// Pauses the transfer until the follower has said where it continues.

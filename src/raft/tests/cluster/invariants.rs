@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Cluster;
 use super::node::{Entry, Log, Node, spans_of};
-use crate::raft::{Append, Id, Message, Outcome};
+use crate::raft::tests::node_id;
+use crate::raft::{Append, Message, Outcome};
+use crate::types::NodeId;
 
 /// The past events that the invariants refer to.
 #[derive(Debug, Default)]
@@ -84,7 +86,7 @@ impl Cluster {
         assert!(index <= log.last(), "{id} commits {index}, beyond its log");
         if self.has_led(id, term) {
             assert_eq!(log.term(index), term, "{id} commits an earlier term");
-            let holds = |peer: Id| u64::from(self.node(peer.0).has_durable(log, index));
+            let holds = |peer: NodeId| u64::from(self.node(peer.to_u64()).has_durable(log, index));
             let on_quorum = self.membership_of(id).1.quorum_index(holds) == 1;
             assert!(on_quorum, "{id} commits {index} without a durable quorum");
         } else {
@@ -106,8 +108,8 @@ impl Cluster {
     pub(crate) fn check_committed_is_durable(&self) {
         let last = self.committed.last();
         let (_, members) = self.membership_after(&self.committed);
-        let has = |id: &&Id| self.node(id.0).has_durable(&self.committed, last);
-        let has_majority = |voters: &[Id]| 2 * voters.iter().filter(has).count() > voters.len();
+        let has = |id: &&NodeId| self.node(id.to_u64()).has_durable(&self.committed, last);
+        let has_majority = |voters: &[NodeId]| 2 * voters.iter().filter(has).count() > voters.len();
         let is_durable = has_majority(&members.voters) || has_majority(&members.outgoing);
         assert!(is_durable, "{last} is on no majority of {members:?}");
     }
@@ -155,7 +157,7 @@ impl Cluster {
                     .transfers
                     .extend(transfer.map(|_| (from, term)));
                 let possible = self.memberships_since(from, self.node(from).commit);
-                let votes = possible.iter().any(|(_, one)| one.is_voter(Id(from)));
+                let votes = possible.iter().any(|(_, one)| one.is_voter(node_id(from)));
                 assert!(votes, "{from} does not vote, but campaigns");
                 if !pre {
                     self.on_vote(from, term, from);
@@ -258,7 +260,8 @@ impl Cluster {
             assert!(peer.matched() < peer.next(), "{peer:?}");
             assert!(peer.next() <= log.last() + 1, "{peer:?}");
             // Entries that the latest leader counts as matched are not truncated.
-            let has = peer.matched() == 0 || self.has_acknowledged(to.0, log, peer.matched());
+            let has =
+                peer.matched() == 0 || self.has_acknowledged(to.to_u64(), log, peer.matched());
             assert!(has || !is_latest, "{id} counts too much of {peer:?}");
         }
     }

@@ -5,8 +5,9 @@ use std::fmt;
 use super::Cluster;
 use super::node::{Entry, Log};
 use crate::raft::quorum::NAMESAKE;
-use crate::raft::tests::ids;
-use crate::raft::{ChangeRefused, Core, Id, Membership, Proposed, ResetRefused};
+use crate::raft::tests::{ids, node_id};
+use crate::raft::{ChangeRefused, Core, Membership, Proposed, ResetRefused};
+use crate::types::NodeId;
 
 impl Cluster {
     /// The memberships in the entries after `prev`, each with its index, as node `id` reads them.
@@ -19,7 +20,7 @@ impl Cluster {
         let read = |(index, entry): (u64, &Entry)| {
             let membership = self.memberships.get(&(index, entry.id))?;
             if entry.id < self.node(id).since {
-                return Some((index, membership.with_namesake(Id(id))));
+                return Some((index, membership.with_namesake(node_id(id))));
             }
             Some((index, membership.clone()))
         };
@@ -114,22 +115,22 @@ impl Cluster {
         append: impl FnOnce(&mut Core, u64, &Log) -> Proposed,
     ) {
         let index = self.node(id).log.last() + 1;
-        let line = format!("entry {index}: {}", Members(&membership));
+        let line = format!("entry {index}: {}", Members(&membership, id));
         let entry = (index, self.next_entry);
         self.memberships.insert(entry, membership);
         self.write_batch(id, &[1], line, append);
     }
 }
 
-/// Prints a membership: `voters 1,2,3 after 1,2, learners 4`.
-pub(crate) struct Members<'a>(pub &'a Membership);
+/// Prints a membership as the given node has it: `voters 1,2,3 after 1,2, learners 4`.
+pub(crate) struct Members<'a>(pub &'a Membership, pub u64);
 
 impl fmt::Display for Members<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |ids: &[Id]| {
-            let name = |Id(id): &Id| match id & NAMESAKE {
-                0 => id.to_string(),
-                _ => format!("earlier {}", id ^ NAMESAKE),
+        let list = |ids: &[NodeId]| {
+            let name = |id: &NodeId| match *id {
+                NAMESAKE => format!("earlier {}", self.1),
+                _ => id.to_string(),
             };
             let ids: Vec<String> = ids.iter().map(name).collect();
             ids.join(",")

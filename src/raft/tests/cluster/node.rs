@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 
 use crate::raft::message::Spans;
 use crate::raft::rng::Rng;
-use crate::raft::{Core, DataLoss, EntrySizes, Id, InitialState, Membership};
+use crate::raft::tests::node_id;
+use crate::raft::{Core, DataLoss, EntrySizes, InitialState, Membership};
 
 /// An entry, whose `chain` identifies all entries before it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -273,7 +274,7 @@ impl Node {
     ) -> InitialState {
         InitialState {
             term: self.disk.term,
-            vote: self.disk.vote.map(Id),
+            vote: self.disk.vote.map(node_id),
             base_index,
             base_term: self.log.term(base_index),
             term_spans: self.log.term_spans(base_index),

@@ -2,7 +2,8 @@
 
 use super::world::{Conditions, Kind, World};
 use super::{DISK_STALL_US, ELECTION_US};
-use crate::raft::{Id, TransferRefused};
+use crate::raft::TransferRefused;
+use crate::raft::tests::node_id;
 
 impl World {
     fn is_active(&mut self, id: u64) -> bool {
@@ -85,7 +86,7 @@ impl World {
             let (index, mut target) = self.cluster.membership_of(leader);
             // One to three steps: a node becomes a learner, votes, or leaves.
             for _ in 0..1 + self.rng.below(3) {
-                let id = Id(self.any());
+                let id = node_id(self.any());
                 let was_learner = target.learners.contains(&id);
                 target.voters.retain(|voter| *voter != id);
                 target.learners.retain(|learner| *learner != id);
@@ -154,7 +155,7 @@ impl World {
         // Some logs are compacted, always up to the received snapshot. A node that joins takes no
         // snapshot before it knows the members.
         let mut base = self.cluster.node(id).disk.snapshot.last();
-        if self.chance(200) && self.cluster.founding.has(Id(id)) {
+        if self.chance(200) && self.cluster.founding.has(node_id(id)) {
             let (log, committed) = (&self.cluster.node(id).disk.log, &self.cluster.committed);
             let most = (base..=committed.last()).rfind(|at| log.chain(*at) == committed.chain(*at));
             base += self.rng.below(most.unwrap_or(base) - base + 1);

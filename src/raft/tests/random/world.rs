@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use super::ELECTION_US;
-use crate::raft::Id;
 use crate::raft::rng::Rng;
 use crate::raft::tests::cluster::{Cluster, Envelope, Log};
+use crate::raft::tests::node_id;
 
 const MAX_EVENTS: u64 = 500_000;
 
@@ -237,9 +237,9 @@ impl World {
             world.after(late, from, Kind::Other, move |world| {
                 world.cluster.call(from, |core, now_us, log| {
                     if is_sent {
-                        core.snapshot_sent(now_us, Id(to), index, log);
+                        core.snapshot_sent(now_us, node_id(to), index, log);
                     } else {
-                        core.snapshot_failed(now_us, Id(to));
+                        core.snapshot_failed(now_us, node_id(to));
                     }
                 });
             });

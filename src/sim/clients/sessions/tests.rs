@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::sim::machine::reference::Applied;
+use crate::types::NodeId;
 
 /// Two clients with open sessions, and the log.
 struct Scenario {
@@ -99,7 +100,7 @@ impl Scenario {
                 value: 1,
                 answer: 0,
             };
-            self.reference.apply(1, at, entry);
+            self.reference.apply(NodeId(1), at, entry);
         }
     }
 

@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, Engine, LogBatch, MessageExt};
 use storage::record::{self, Header};
-use storage::{Env, FlushBackend, FlushState, Log, Options, SharedDisk};
+use storage::{Env, FlushBackend, FlushState, Log, NodeId, Options, SharedDisk};
 
 /// The longest wait for direct flushes, which only some file systems get.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ impl Ours {
     fn open(dir: &Path) -> Self {
         let env = Env::start(dir, FlushBackend::Auto).expect("a flusher");
         let disk = env.disk(dir.join("group-0"));
-        let (log, _) = Log::open(disk, Options::default(), 1, 0, 1).expect("a new log");
+        let (log, _) = Log::open(disk, Options::default(), 1, 0, NodeId(1)).expect("a new log");
         Self {
             log,
             env,
