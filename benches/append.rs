@@ -76,7 +76,7 @@ impl<D: Dir> Appender<D> {
                 index,
                 term: 1,
                 time_us: 0,
-                origin: 1,
+                proposer: 1,
                 token: index,
                 kind: 1,
             };

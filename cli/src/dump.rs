@@ -120,7 +120,7 @@ fn json_line(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> Str
                 "index": header.index,
                 "term": header.term,
                 "time_us": header.time_us,
-                "origin": hex(header.origin),
+                "origin": hex(header.proposer),
                 "token": hex(header.token),
                 "kind": header.kind,
                 "payload_bytes": record.payload.len(),

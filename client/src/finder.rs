@@ -17,13 +17,13 @@
 //!
 //! A restored copy has the same cluster id as its original, so two more values are compared:
 //!
-//! - A group's *origin* is a random number that its bootstrap or its restore has drawn.
+//! - A group's *random half* is the half of its history id that a bootstrap or a restore changes.
 //! - A cluster's *uid* is the number of one group, the *anchor*, with a random number
 //!   (`net/src/uid.rs`). Two uids with the same anchor and different numbers *conflict*, which
 //!   proves two clusters. Different anchors prove nothing. A node with a single group has no uid.
 //!
 //! For example, a client has used node A, and an operator restores a backup at the address of node
-//! B. B reports another origin for the same generation, so the client refuses B. Otherwise the
+//! B. B reports another random half for the same generation, so the client refuses B. Otherwise the
 //! client would alternate between two states that have diverged.
 
 use std::collections::BTreeSet;
@@ -76,8 +76,8 @@ struct Uids {
     /// The uid of the first used node that had one. It follows that node's group if the group's
     /// hosts take a uid with another anchor.
     first: ClusterUid,
-    /// The uids of nodes that had another origin for a group that the client has used. Every other
-    /// group refuses these uids too.
+    /// The uids of nodes that had another random half for a group that the client has used. Every
+    /// other group refuses these uids too.
     foreign: Vec<ClusterUid>,
 }
 
@@ -86,7 +86,7 @@ struct Uids {
 struct Descent {
     uid: ClusterUid,
     generation: u16,
-    origin: u32,
+    random_half: u32,
 }
 
 struct Address {
@@ -378,14 +378,14 @@ impl Finder {
     }
 
     /// Refuses a node of another cluster with the same cluster id. `is_used` says that the node is
-    /// used, so that its uid and its origin bind the client. The first matching row decides:
+    /// used, so that its uid and its random half bind the client. The first matching row decides:
     ///
     /// | the node | result |
     /// |---|---|
-    /// | has neither a uid nor an origin | accepted: it is empty |
+    /// | has neither a uid nor a random half | accepted: it is empty |
     /// | has a uid that conflicts with a used uid, or is listed as foreign | refused |
-    /// | has the uid that is known for this group, or no origin yet for a known group | accepted |
-    /// | has the known generation of this group | accepted only with the known origin |
+    /// | has the uid that is known for this group, or no random half yet for a known group | accepted |
+    /// | has the known generation of this group | accepted only with the known random half |
     /// | has the client's first uid, or the client knows no uid | accepted |
     /// | any other case | accepted only as the last resort |
     ///
@@ -395,15 +395,19 @@ impl Finder {
     /// share no group with A and B, or it may be part of a copy. So the client takes C only after a
     /// whole round in which no host with a proven uid has answered for group 7.
     fn check_descent(&mut self, status: &Status, is_used: bool) -> Result<(), ChannelError> {
-        let (uid, generation, origin) = (ClusterUid(status.uid), status.generation, status.origin);
+        let (uid, generation, random_half) = (
+            ClusterUid(status.uid),
+            status.generation,
+            status.random_half,
+        );
         let descent = Descent {
             uid,
             generation,
-            origin,
+            random_half,
         };
         // An empty node proves nothing. It does not count as a node of the client's cluster, since
         // that would keep the client from its last resort.
-        if status.uid == 0 && origin == 0 {
+        if status.uid == 0 && random_half == 0 {
             return Ok(());
         }
         // Every turn checks the connected node, so the usual case must not take the lock.
@@ -426,8 +430,8 @@ impl Finder {
             return refuse(format!("a group has another history under its uid {uid}"));
         }
         let is_own = match self.descent {
-            Some(known) if origin == 0 || has(known.uid) => true,
-            Some(known) if known.generation == generation && known.origin != origin => {
+            Some(known) if random_half == 0 || has(known.uid) => true,
+            Some(known) if known.generation == generation && known.random_half != random_half => {
                 if uid.anchor().is_some() && !has(uids.first) {
                     uids.foreign.push(uid);
                 }
@@ -454,7 +458,7 @@ impl Finder {
             }
         }
         let is_outdated = self.descent.is_some_and(|it| generation < it.generation);
-        if (is_used || has(uids.first)) && origin != 0 && !is_outdated {
+        if (is_used || has(uids.first)) && random_half != 0 && !is_outdated {
             self.descent = Some(descent);
         }
         Ok(())
@@ -584,11 +588,11 @@ mod tests {
     use super::*;
     use crate::fixtures::LEADER;
 
-    fn status(group: u32, anchor: u32, origin: u32) -> Status {
+    fn status(group: u32, anchor: u32, random_half: u32) -> Status {
         Status {
             group,
             uid: ClusterUid::new(anchor, 1234).0,
-            origin,
+            random_half,
             ..LEADER
         }
     }

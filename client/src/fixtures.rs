@@ -13,5 +13,5 @@ pub(crate) const LEADER: Status = Status {
     has_sessions: false,
     generation: 0,
     uid: 0,
-    origin: 0,
+    random_half: 0,
 };

@@ -143,7 +143,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         has_sessions: true,
         generation: 1,
         uid: 0,
-        origin: 0,
+        random_half: 0,
     };
     let response = Response {
         is_call: false,

@@ -65,7 +65,7 @@ impl Model {
                 index,
                 term: self.term,
                 time_us: 0,
-                origin: 0,
+                proposer: 0,
                 token: 0,
                 kind: record::KIND_COMMAND,
             };

@@ -55,7 +55,7 @@ fn encode(batch: &mut Vec<u8>, index: u64, term: u64, len: usize) {
         index,
         term,
         time_us: term,
-        origin: 2,
+        proposer: 2,
         token: index,
         kind: 1,
     };

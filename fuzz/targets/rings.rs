@@ -86,7 +86,7 @@ fn encode(first: u64, lens: &[usize]) -> Batch {
             index,
             term: 1,
             time_us: index,
-            origin: 1,
+            proposer: 1,
             token: index,
             kind: 1,
         };

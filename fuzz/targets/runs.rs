@@ -4,12 +4,12 @@ use storage::Reader;
 use storage::entries::{EntryReader, EntryWriter, cut_before};
 use storage::record::{self, Header, KIND_COMMAND, RecordError};
 
-/// Encodes the entries of `records` as runs. The entries must have one term, time and origin.
+/// Encodes the entries of `records` as runs. The entries must have one term, time and proposer.
 pub(super) fn in_runs(records: &[u8]) -> Vec<u8> {
     let first = record::peek(records).expect("a record").header;
     let (mut out, mut writer) = (
         Vec::new(),
-        EntryWriter::new(first.index, first.term, first.time_us, first.origin),
+        EntryWriter::new(first.index, first.term, first.time_us, first.proposer),
     );
     for (header, payload) in EntryReader::new(records, 0, u64::MAX) {
         writer.push(&mut out, header.kind, header.token, payload);
@@ -32,7 +32,7 @@ pub(super) fn check_run(count: u8, payload: &[u8]) {
         index: 1,
         term: 1,
         time_us: 0,
-        origin: 0,
+        proposer: 0,
         token: 0,
         kind: KIND_COMMAND,
     };

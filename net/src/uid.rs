@@ -2,14 +2,14 @@
 //! restored copy and its original.
 //!
 //! Hosts cannot agree on a random number by themselves, but the members of each group have done so:
-//! the high half of the history in the group's log, its *origin*. So a uid is the number of a
-//! group, the *anchor*, and that random number. A cluster takes its lowest group as the anchor, and
-//! a restore makes a new number.
+//! the random half of the history id in the group's log. So a uid is the number of a group, the
+//! *anchor*, and that random half. A cluster takes its lowest group as the anchor, and a restore
+//! makes a new random half.
 //!
 //! Two uids *conflict* if they have the same anchor and different numbers, which proves that there
 //! are two clusters. Different anchors prove nothing: the hosts may not have heard of the lowest
-//! group yet, or share no group. The origins of a group that both have decide then, as they do for
-//! nodes with a single group, which need no uid.
+//! group yet, or share no group. The random halves of a group that both have decide then, as they
+//! do for nodes with a single group, which need no uid.
 //!
 //! ```text
 //!  63        32    31     30        0

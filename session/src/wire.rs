@@ -346,9 +346,9 @@ pub struct Status {
     pub generation: u16,
     /// The uid of a cluster of hosts; 0 without one.
     pub uid: u64,
-    /// A random number of the group's history, which a restore changes; 0 while the node does not
-    /// know it.
-    pub origin: u32,
+    /// The random half of the group's history id, which a restore changes; 0 while the node does
+    /// not know it.
+    pub random_half: u32,
 }
 
 impl Status {
@@ -366,9 +366,9 @@ impl Status {
         // The second byte is *takes claims*: every group with sessions takes them.
         out.extend_from_slice(&[self.has_sessions.into(); 2]);
         out.extend_from_slice(&self.generation.to_le_bytes());
-        if self.uid != 0 || self.origin != 0 {
+        if self.uid != 0 || self.random_half != 0 {
             put_numbers(out, [self.uid]);
-            out.extend_from_slice(&self.origin.to_le_bytes());
+            out.extend_from_slice(&self.random_half.to_le_bytes());
         }
     }
 
@@ -389,11 +389,11 @@ impl Status {
             has_sessions: from.flag().filter(|it| from.flag() == Some(*it))?,
             generation: u16::from_le_bytes(from.array()?),
             uid: 0,
-            origin: 0,
+            random_half: 0,
         };
         if !from.0.is_empty() {
             status.uid = from.u64()?;
-            status.origin = from.u32().filter(|it| *it != 0 || status.uid != 0)?;
+            status.random_half = from.u32().filter(|it| *it != 0 || status.uid != 0)?;
         }
         from.0.is_empty().then_some(status)
     }

@@ -47,7 +47,7 @@ impl Node {
 }
 
 /// Whether a password proves membership. It has to name a group that is open on this host, the
-/// origin of that group's history, and the incarnation of one of that group's members.
+/// random half of that group's history, and the incarnation of one of that group's members.
 fn is_of_member(password: Password, open: impl Fn(u32) -> Option<Node>) -> bool {
     let (words, _) = password.0.as_chunks();
     let [group, history, directory] = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));

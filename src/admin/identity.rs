@@ -1,9 +1,9 @@
 //! Decides whether a host belongs to the surveyed cluster, or to another cluster with the same
 //! name, such as a restored copy.
 //!
-//! Each group has an *origin*: the random half of its history's number, which a bootstrap or a
+//! Each group has a *random half*: the high half of its history id, which a bootstrap or a
 //! restore draws. A cluster's *uid* is the number of one group, the *anchor*, together with a
-//! random number that is normally that group's origin (`net/src/uid.rs`). The rules, in order:
+//! random number that is normally that group's random half (`net/src/uid.rs`). The rules, in order:
 //!
 //! 1. A uid with the same anchor as a known uid, and another random number, proves another cluster.
 //! 2. The cluster's own uid proves the same cluster.
@@ -11,7 +11,7 @@
 //!    with a surveyed host, and the two have different origins for that group.
 //!
 //! For example, A has a uid with anchor 0. Host D has never had group 0, and its anchor is 7. If A
-//! and D both have group 7 with the same origin, or share no group, D is accepted.
+//! and D both have group 7 with the same random half, or share no group, D is accepted.
 
 use std::collections::BTreeMap;
 
@@ -53,8 +53,11 @@ pub(super) fn why_foreign(
         return None;
     }
     // The anchors differ, or one side has no uid, like a `Node`. Any shared group can decide.
-    let theirs = BTreeMap::from_iter(host.groups.iter().filter_map(origin));
-    let mut ours = others.values().flat_map(|it| &it.groups).filter_map(origin);
+    let theirs = BTreeMap::from_iter(host.groups.iter().filter_map(random_half));
+    let mut ours = others
+        .values()
+        .flat_map(|it| &it.groups)
+        .filter_map(random_half);
     let differs = |(group, number): &_| theirs.get(group).is_some_and(|it| it != number);
     let ((group, _), _) = ours.find(differs)?;
     Some(format!(
@@ -62,9 +65,9 @@ pub(super) fn why_foreign(
     ))
 }
 
-/// Returns a group's number and generation, and its origin. `None` until the voter records (entry
-/// 2) are committed, since the history's number may change until then.
-fn origin(report: &GroupReport) -> Option<((u32, Option<u16>), u64)> {
+/// Returns a group's number and generation, and its random half. `None` until the voter records
+/// (entry 2) are committed, since the history's number may change until then.
+fn random_half(report: &GroupReport) -> Option<((u32, Option<u16>), u64)> {
     let history = report.history().filter(|_| report.committed >= 2)?;
     Some(((report.group, report.generation), history >> 32))
 }

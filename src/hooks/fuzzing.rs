@@ -45,7 +45,9 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
             head.attach(attached);
             (kind, head.as_ref().to_vec())
         }
-        Frame::Forward { term, origin } => (kind, wire::forward(term, origin).as_ref().to_vec()),
+        Frame::Forward { term, proposer } => {
+            (kind, wire::forward(term, proposer).as_ref().to_vec())
+        }
         Frame::Transfer(message) => {
             let (kind, head) = wire::transfer::encode(message);
             (kind, head.as_ref().to_vec())

@@ -16,8 +16,8 @@ use crate::flow::network::outbox::LANE_BYTES;
 use crate::runtime::connections::{OnClient, RaftPort};
 use crate::runtime::driver::{DrivenThread, Driver};
 use crate::runtime::group::log::{open_log, with_stored_members};
+use crate::runtime::group::member_start::HostCluster;
 use crate::runtime::group::migration::migrate;
-use crate::runtime::group::origin::HostCluster;
 use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
 use crate::runtime::group::stored;
@@ -294,7 +294,7 @@ pub(crate) fn open_group(
         .keep_free(config.group.log_space_bytes());
     let housekeeping = at_start("housekeeping", || Ok(machine.housekeeping()))?;
     let mut member = MemberStart::read(config, cluster, &log, &recovered, housekeeping)?;
-    member.alias = crate::runtime::group::origin::alias(config, &recovered);
+    member.alias = crate::runtime::group::member_start::alias(config, &recovered);
     if member.member_status.replaces && wanted.is_none() {
         member.set_generation = Some(generation::setter(&host.directory()?, config.group.id));
     }

@@ -249,11 +249,11 @@ impl Link for Connections {
     }
 
     /// Takes the uid that the group gives, if the group is lower than the anchor so far.
-    fn set_origin(&mut self, group: u32, origin: u32) {
+    fn set_random_half(&mut self, group: u32, random_half: u32) {
         if let Some(own) = &self.uid
             && own.get().anchor().is_none_or(|anchor| group < anchor)
         {
-            own.join(ClusterUid::new(group, origin));
+            own.join(ClusterUid::new(group, random_half));
         }
     }
 
@@ -303,7 +303,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
             unopened.remove(&announcement.group);
             self.net.allowlist().set_unclaimed(unopened.is_empty());
         }
-        network.publish_origin(self);
+        network.publish_random_half(self);
         self.multiplexer.open(network);
         self.set_members(announcement.group, members);
         network.tell_member_status(self);

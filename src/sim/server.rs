@@ -24,7 +24,7 @@ use crate::flow::links::wakers::Wakers;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::request::own_thread::HostNumber;
 use crate::runtime::group::Group;
-use crate::runtime::group::origin::{self, HostCluster};
+use crate::runtime::group::member_start::{self, HostCluster};
 use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
 use crate::sim::connections::SimConnections;
@@ -143,7 +143,7 @@ impl SimServer {
         options.on_complete = setup.on_complete;
         let (id, node) = (config.group.id, config.host.id);
         let open = |cluster| Log::open(setup.dir.clone(), options.clone(), cluster, id, node);
-        let (log, recovered) = origin::open_log(config, cluster, open)?;
+        let (log, recovered) = member_start::open_log(config, cluster, open)?;
         let housekeeping = machine.housekeeping();
         let member = MemberStart::read(config, cluster, &log, &recovered, housekeeping)?;
         let mut state = restore_state(machine.as_mut(), &log, &recovered, config)?;

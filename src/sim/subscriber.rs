@@ -15,7 +15,7 @@ pub(crate) struct MovingSubscriber {
     /// The entry of the next item, and the number of that entry's items before it. Counted without
     /// the position.
     pub(crate) next: (Index, usize),
-    /// The current subscription, with the origin of the process that serves it.
+    /// The current subscription, with the proposer of the process that serves it.
     pub(crate) subscription: Option<(u64, Subscription)>,
     /// The subscriber has received an item since it began with a bare index.
     pub(crate) has_items: bool,

@@ -1,6 +1,6 @@
 //! The memory that this process may use.
 
-/// A memory limit of this process, and its origin.
+/// A memory limit of this process, and its source.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Memory {
     pub(crate) bytes: u64,

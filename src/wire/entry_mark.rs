@@ -14,7 +14,7 @@ pub(crate) struct EntryMark {
     pub(crate) index: Index,
     pub(crate) term: u64,
     pub(crate) time_us: u64,
-    pub(crate) origin: u64,
+    pub(crate) proposer: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,20 +30,20 @@ pub(crate) fn encode(MarkMessage { mark, asks }: MarkMessage) -> Head {
         mark.index,
         mark.term,
         mark.time_us,
-        mark.origin,
+        mark.proposer,
         asks.into(),
     ]);
     head
 }
 
 pub(super) fn decode(head: &[u8]) -> Result<MarkMessage, HeadError> {
-    let [index, term, time_us, origin, asks] = exactly(ENTRY_MARK, head)?;
+    let [index, term, time_us, proposer, asks] = exactly(ENTRY_MARK, head)?;
     Ok(MarkMessage {
         mark: EntryMark {
             index,
             term,
             time_us,
-            origin,
+            proposer,
         },
         asks: flag(ENTRY_MARK, asks)?,
     })

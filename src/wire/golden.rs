@@ -114,7 +114,7 @@ fn lines() -> String {
         index: 9,
         term: 4,
         time_us: 1_000,
-        origin: 2 << 32,
+        proposer: 2 << 32,
     };
     let message = MarkMessage { mark, asks: true };
     add(ENTRY_MARK, entry_mark::encode(message).as_ref(), &message);

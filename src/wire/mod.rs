@@ -251,9 +251,9 @@ fn read_index_reply(term: u64, request_id: u64, index: Option<u64>) -> [u64; 4] 
 }
 
 /// The head of forwarded or refused proposals.
-pub(crate) fn forward(term: u64, origin: u64) -> Head {
+pub(crate) fn forward(term: u64, proposer: u64) -> Head {
     let mut head = Head::default();
-    head.u64s([term, origin]);
+    head.u64s([term, proposer]);
     head
 }
 
@@ -266,7 +266,7 @@ pub(crate) enum Frame<'a> {
     },
     Forward {
         term: u64,
-        origin: u64,
+        proposer: u64,
     },
     Refused {
         /// The proposals are longer than this limit of the leader; 0: they were refused for another
@@ -331,8 +331,8 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
             }))
         }
         FORWARD => {
-            let [term, origin] = exactly(kind, head)?;
-            Ok(Frame::Forward { term, origin })
+            let [term, proposer] = exactly(kind, head)?;
+            Ok(Frame::Forward { term, proposer })
         }
         REFUSED => exactly(kind, head).map(|[_, limit]| Frame::Refused { limit }),
         SNAPSHOT => transfer::decode_snapshot(head).map(Frame::Transfer),
@@ -677,7 +677,10 @@ mod tests {
         }
         assert_eq!(
             decode(FORWARD, forward(7, 5).as_ref()),
-            Ok(Frame::Forward { term: 7, origin: 5 })
+            Ok(Frame::Forward {
+                term: 7,
+                proposer: 5
+            })
         );
     }
 

@@ -29,8 +29,8 @@ pub fn unpack(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Encodes consecutive entries of one term, time and origin. Every call takes the same buffer, and
-/// the last one is [`finish`](Self::finish).
+/// Encodes consecutive entries of one term, time and proposer. Every call takes the same buffer,
+/// and the last one is [`finish`](Self::finish).
 #[derive(Debug)]
 pub struct EntryWriter {
     /// The header of the open run, or with the index of the next record.
@@ -46,13 +46,13 @@ pub struct EntryWriter {
 
 impl EntryWriter {
     /// Begins with entry `index`.
-    pub fn new(index: u64, term: u64, time_us: u64, origin: u64) -> Self {
+    pub fn new(index: u64, term: u64, time_us: u64, proposer: u64) -> Self {
         Self {
             header: Header {
                 index,
                 term,
                 time_us,
-                origin,
+                proposer,
                 token: 0,
                 kind: KIND_COMMAND,
             },
@@ -186,7 +186,7 @@ impl<'a> EntryReader<'a> {
                 index: index.saturating_sub(1),
                 term: 0,
                 time_us: 0,
-                origin: 0,
+                proposer: 0,
                 token: 0,
                 kind: 0,
             },
@@ -265,7 +265,7 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// Moves to the next entry if that is a command of the same run, and so of the same origin.
+    /// Moves to the next entry if that is a command of the same run, and so of the same proposer.
     /// False otherwise.
     #[inline(always)]
     pub fn advance_in_run(&mut self) -> bool {
@@ -338,10 +338,10 @@ fn cut_run(out: &mut Vec<u8>, run: &Record<'_>, first: u64) {
     let Header {
         term,
         time_us,
-        origin,
+        proposer,
         ..
     } = run.header;
-    let mut writer = EntryWriter::new(first, term, time_us, origin);
+    let mut writer = EntryWriter::new(first, term, time_us, proposer);
     // The result is one record. It is no longer than the run: a step that it has to name was named
     // in the part that is cut off.
     for (header, command) in EntryReader::new(run.bytes, first, u64::MAX) {

@@ -49,7 +49,7 @@ pub struct Options {
     /// Default: false.
     pub replaces: bool,
     /// The time, in µs since 1970, that a new directory records as that of its creation
-    /// ([`crate::Origin`]). Default: 0, unknown.
+    /// ([`crate::Creation`]). Default: 0, unknown.
     pub created_us: u64,
     /// The format of commands and snapshots. A new directory records it; an existing one reports
     /// its own in [`crate::Identity::machine`]. Default: unknown.

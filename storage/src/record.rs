@@ -4,7 +4,7 @@
 //! ```text
 //!  0        4        8                16               24               32
 //!  ├ crc32c ┼─ len ──┼──── index ─────┼───── term ─────┼──── time_us ───┤
-//!  ├──── origin ─────┼──── token ─────┼kind┼ver┼count, 0┼─ payload … ─ 0 ┤
+//!  ├─── proposer ────┼──── token ─────┼kind┼ver┼count, 0┼─ payload … ─ 0 ┤
 //!  32                40               48   49  50       56         8-aligned
 //! ```
 //!
@@ -62,7 +62,7 @@ pub struct Header {
     /// The leader's clock at that time, in µs since the Unix epoch.
     pub time_us: u64,
     /// The node that received the proposal. Opaque to the storage.
-    pub origin: u64,
+    pub proposer: u64,
     /// The id of the proposal on that node. Opaque to the storage.
     pub token: u64,
     /// Type of the payload, never 0. Opaque to the storage, except for [`KIND_MEMBERSHIP`] and
@@ -213,7 +213,7 @@ fn encode_header(header: &Header, len: usize) -> [u8; HEADER_LEN] {
     out[8..16].copy_from_slice(&header.index.to_le_bytes());
     out[16..24].copy_from_slice(&header.term.to_le_bytes());
     out[24..32].copy_from_slice(&header.time_us.to_le_bytes());
-    out[32..40].copy_from_slice(&header.origin.to_le_bytes());
+    out[32..40].copy_from_slice(&header.proposer.to_le_bytes());
     out[40..48].copy_from_slice(&header.token.to_le_bytes());
     out[48] = header.kind;
     out[49] = VERSION;
@@ -311,7 +311,7 @@ fn header_of(bytes: &[u8]) -> Header {
         index: u64_at(bytes, 8),
         term: u64_at(bytes, 16),
         time_us: u64_at(bytes, 24),
-        origin: u64_at(bytes, 32),
+        proposer: u64_at(bytes, 32),
         token: u64_at(bytes, 40),
         kind: bytes[48],
     }
@@ -438,7 +438,7 @@ mod tests {
             index,
             term: 3,
             time_us: 1_700_000_000_000_000,
-            origin: 2,
+            proposer: 2,
             token: 77,
             kind: 1,
         }

@@ -1,5 +1,5 @@
 //! The payload of a run: a record that holds several consecutive commands of one term, time and
-//! origin.
+//! proposer.
 //!
 //! ```text
 //!  for each command:  varint(length << 2 | has a step << 1 | is skipped)   [ zigzag varint(step) ]   bytes

@@ -46,7 +46,7 @@ impl Logs {
                 index,
                 term: 1,
                 time_us: 0,
-                origin: 1,
+                proposer: 1,
                 token: 1,
                 kind: 1,
             };

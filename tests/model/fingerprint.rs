@@ -27,11 +27,11 @@ pub fn fingerprint(world: &World) -> u64 {
     }
     order.sort_unstable();
 
-    // By origin, so a copy has the name of its original. All other directories have the name 0.
+    // A copy has the name of its original. All other directories have the name 0.
     let mut names = [0; MAX_DISKS + 1];
     let mut ids = Vec::with_capacity(MAX_NODES);
     for (position, &(_, _, at)) in order.iter().enumerate() {
-        names[disks[at].origin as usize] = position as u64 + 1;
+        names[disks[at].original as usize] = position as u64 + 1;
         name(&mut ids, disks[at].id.into());
     }
     let addresses = |of: &[Address; MAX_NODES]| {
@@ -58,7 +58,7 @@ pub fn fingerprint(world: &World) -> u64 {
     for &(_, traits, at) in &order {
         let disk = &disks[at];
         let mut met = addresses(&disk.list);
-        let mut own = names[disk.origin as usize];
+        let mut own = names[disk.original as usize];
         for &id in &ids {
             met = met << 8 | disk.met[id as usize].map_or(0, |peer| 1 + names[peer as usize]);
             own = own << 1 | u64::from(id == disk.id.into());
@@ -100,7 +100,7 @@ fn in_play(world: &World) -> Set {
         let is_known = |&volume: &usize| {
             let mut disks = each(kept).map(|at| &world.disks[at]);
             let volume = &world.disks[volume];
-            disks.any(|disk| disk.log.names(volume) || disk.met.contains(&Some(volume.origin)))
+            disks.any(|disk| disk.log.names(volume) || disk.met.contains(&Some(volume.original)))
         };
         match each(volumes & !kept).find(is_known) {
             Some(volume) => kept |= 1 << volume,
@@ -155,7 +155,7 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
 /// Encodes the knowledge that `node` has of the directory `other`.
 fn view(node: &Disk, other: &Disk) -> u64 {
     let id = other.id as usize;
-    let met = node.met[id].map_or(0, |met| 1 + u64::from(met == other.origin));
+    let met = node.met[id].map_or(0, |met| 1 + u64::from(met == other.original));
     let flags = [
         node.log.names(other),
         node.log.locates(other),

@@ -72,7 +72,7 @@ impl Leader {
             Entry::Seats | Entry::Housekeeping | Entry::Command | Entry::Address(_) => 0,
         };
         let holders = first_holders(world, self.at);
-        let is_unnamed = |_, disk: &Disk| holders[disk.id as usize] != Some(disk.origin);
+        let is_unnamed = |_, disk: &Disk| holders[disk.id as usize] != Some(disk.original);
         let unnamed = match entry {
             Entry::Seats => world.select(is_unnamed),
             // The old machine counts no more.
@@ -93,7 +93,7 @@ impl Leader {
 fn first_holders(world: &World, leader: usize) -> [Option<u8>; MAX_NODES] {
     let node = &world.disks[leader];
     let mut met = node.met;
-    met[node.id as usize] = Some(node.origin);
+    met[node.id as usize] = Some(node.original);
     let stands_in = |at: &u8| {
         is_empty_voter(
             node.log.is_restored,
@@ -320,7 +320,7 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
     if !own.votes()
         || !own
             .seat()
-            .is_of(incarnation(node.origin), node.joined.is_some())
+            .is_of(incarnation(node.original), node.joined.is_some())
     {
         return None;
     }
@@ -380,7 +380,7 @@ fn on_connect(rules: &Rules, world: &World, own: usize, peer: usize) -> (Option<
     let (node, other) = (&world.disks[own], &world.disks[peer]);
     let (mut met, mut joined) = (node.met[other.id as usize], node.joined);
     if node.records_peers() && rules.admission(world, own, peer) == Some(Admission::Admitted) {
-        met = Some(other.origin);
+        met = Some(other.original);
     }
     if joined == Some(0)
         && !other.history().is_tentative
@@ -461,7 +461,7 @@ fn append(world: &mut World, leader: usize, entry: Entry) {
         }
         Entry::Name(at) | Entry::Address(at) => {
             let disk = &world.disks[at];
-            node.log.slots[disk.id as usize] = Slot::Held(disk.origin);
+            node.log.slots[disk.id as usize] = Slot::Held(disk.original);
             node.log.moving = Set::from(!node.log.locates(disk)) << disk.id;
             node.log.addresses[disk.id as usize] = disk.address;
             world.note_holders(&node.log);

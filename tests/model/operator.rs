@@ -91,10 +91,10 @@ pub fn errors(world: &World) -> Vec<Move> {
                 replaces,
             }));
         }
-        let origin = disk.origin;
+        let original = disk.original;
         if *disk
             == (Disk {
-                origin,
+                original,
                 ..world.founder(disk.id)
             })
         {
@@ -321,7 +321,7 @@ pub fn make(world: &mut World, action: Move) {
                 has_housekeeping: disk.log.has_housekeeping,
                 ..Log::NONE
             };
-            disk.log.slots[disk.id as usize] = Slot::Held(disk.origin);
+            disk.log.slots[disk.id as usize] = Slot::Held(disk.original);
             disk.log.addresses[disk.id as usize] = disk.address;
             disk.has_skipped = false;
             disk.joined = disk.joined.and(Some(number));

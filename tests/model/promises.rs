@@ -97,7 +97,7 @@ pub fn majorities_serve(
 /// which its history has committed.
 pub fn copies_do_not_split(world: &World, leaders: &[Leader]) -> Result<(), String> {
     let is_running_copy = |at: usize, disk: &Disk| {
-        at != disk.origin as usize && disk.runs() && world.disks[disk.origin as usize].runs()
+        at != disk.original as usize && disk.runs() && world.disks[disk.original as usize].runs()
     };
     if world.select(is_running_copy) == 0 {
         return Ok(());

@@ -59,7 +59,7 @@ impl Rules {
             is_moving: node.log.moving & 1 << id != 0,
         };
         let directory = Directory {
-            incarnation: incarnation(other.origin),
+            incarnation: incarnation(other.original),
             history,
             replaces: other.replaces,
             has_joined: other.joined.is_some(),

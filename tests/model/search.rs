@@ -103,17 +103,17 @@ impl Model {
         let start = self.start();
         let mut seen = HashSet::from([fingerprint(&start)]);
         // For each state: its parent, and which of the parent's successors it is.
-        let mut origins = vec![(0_u32, 0_u16)];
+        let mut parents = vec![(0_u32, 0_u16)];
         let mut queue = VecDeque::from([start]);
         let mut state = 0;
         while let Some(world) = queue.pop_front() {
             let (successors, result) = self.expand(&world);
             if let Err(text) = result {
-                return Err(self.trace(&origins, state) + &text);
+                return Err(self.trace(&parents, state) + &text);
             }
             for (choice, (_, next)) in successors.into_iter().enumerate() {
                 if seen.insert(fingerprint(&next)) {
-                    origins.push((state, choice as u16));
+                    parents.push((state, choice as u16));
                     queue.push_back(next);
                 }
             }
@@ -201,10 +201,10 @@ impl Model {
     }
 
     /// The events that lead to a state, and its directories.
-    fn trace(&self, origins: &[(u32, u16)], mut state: u32) -> String {
+    fn trace(&self, parents: &[(u32, u16)], mut state: u32) -> String {
         let mut choices = Vec::new();
         while state != 0 {
-            let (parent, choice) = origins[state as usize];
+            let (parent, choice) = parents[state as usize];
             choices.push(choice);
             state = parent;
         }

@@ -1,7 +1,7 @@
 //! The state of the model: every directory that has existed, and the facts that only the model
 //! knows.
 //!
-//! A machine is an id and an [`Address`]. A directory is known by its index. Its `origin` is the
+//! A machine is an id and an [`Address`]. A directory is known by its index. Its `original` is the
 //! index of the directory that it was copied from, or its own, and gives its incarnation.
 
 use crate::life_cycle::{Cause, History, Seat};
@@ -14,7 +14,7 @@ pub const CORRECT_LIST: u64 = 1;
 pub const FOREIGN_LIST: u32 = 3;
 /// The bit by which a skipped command changes a number.
 pub const SKIP: u64 = 1 << 7;
-/// The origin of a directory that was lost before the model began.
+/// The original of a directory that was lost before the model began.
 pub const LOST: u8 = Set::BITS as u8;
 /// One more than any model has resets by error, so that the advice may add one.
 pub const MAX_ANCESTORS: usize = 4;
@@ -91,7 +91,7 @@ pub enum Location {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Disk {
     pub id: u8,
-    pub origin: u8,
+    pub original: u8,
     pub twin: Twin,
     pub place: Location,
     pub address: Address,
@@ -147,7 +147,7 @@ impl Slot {
             Self::None | Self::Learner => Seat::None,
             Self::Founder => Seat::Founder,
             Self::Open => Seat::Open,
-            Self::Held(origin) => Seat::Held(incarnation(origin)),
+            Self::Held(original) => Seat::Held(incarnation(original)),
         }
     }
 
@@ -179,7 +179,7 @@ impl Log {
 
     /// Whether the directory, or a copy of it, holds a seat.
     pub fn names(&self, disk: &Disk) -> bool {
-        self.slots[disk.id as usize] == Slot::Held(disk.origin)
+        self.slots[disk.id as usize] == Slot::Held(disk.original)
     }
 
     /// Whether the directory runs at the address that this log has for its id.
@@ -259,7 +259,7 @@ impl World {
         log.slots[..self.voter_count].fill(Slot::Founder);
         Disk {
             id,
-            origin: self.disks.len() as u8,
+            original: self.disks.len() as u8,
             twin: Twin::None,
             place: Location::Mounted,
             address: Address::Home,
@@ -336,8 +336,8 @@ impl World {
     }
 }
 
-pub fn incarnation(origin: u8) -> u64 {
-    u64::from(origin) + 1
+pub fn incarnation(original: u8) -> u64 {
+    u64::from(original) + 1
 }
 
 pub fn each(mut set: Set) -> impl Iterator<Item = usize> {

@@ -158,9 +158,8 @@ impl<'a> Job<'a> {
         }
         let refused =
             |why| AdminError::Refused(format!("group {group} {why}. Nothing was changed"));
-        let origins =
-            BTreeSet::from_iter(replicas().map(|(_, it)| it.history().map(|it| it >> 32)));
-        if origins.len() > 1 {
+        let halves = BTreeSet::from_iter(replicas().map(|(_, it)| it.history().map(|it| it >> 32)));
+        if halves.len() > 1 {
             return Err(refused("has two histories; see `status`"));
         }
         // A replica may have missed a change of the members, or the reset of an earlier run.

@@ -76,7 +76,7 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
         remove_outdated(folder, &made, &stale).map_err(cannot_write(folder))?;
     }
     let is_as_asked = failed.is_empty() && source.is_as_asked;
-    let (origin, count) = (source.origin, made.len());
+    let (name, count) = (source.name, made.len());
     let gaps = with_failures(source.gaps, failed, &stale);
     manifest::write(folder, &made, source.uid, &gaps).map_err(cannot_write(folder))?;
     let has = format!(
@@ -85,7 +85,7 @@ pub(super) fn back_up(args: &BackupArgs, out: &mut Output) -> Result<(), Failure
     );
     if gaps.reasons.is_empty() {
         all::tell(format_args!(
-            "{shown} has all groups of {origin}; each group's backup has its own point in time. {has}"
+            "{shown} has all groups of {name}; each group's backup has its own point in time. {has}"
         ));
         return Ok(());
     }
@@ -319,7 +319,7 @@ struct Source {
     groups: BTreeMap<u32, Survey>,
     passed_over: usize,
     /// The nodes or the directory whose groups these are.
-    origin: String,
+    name: String,
     uid: ClusterUid,
     /// With `--data`: each group's folder.
     folders: BTreeMap<u32, PathBuf>,
@@ -354,7 +354,7 @@ impl Source {
         let why = "it is from the directory of one host, which may lack groups and commands";
         Ok(Self {
             groups: groups.map(|group| (*group, Survey::default())).collect(),
-            origin: data.display().to_string(),
+            name: data.display().to_string(),
             uid: ClusterUid::default(),
             folders,
             passed_over: 0,
@@ -394,18 +394,18 @@ impl Source {
             node.is_some_and(|node| part.group(*group).all(|(id, _)| id != node))
         };
         let others = BTreeSet::from_iter(groups.extract_if(.., is_elsewhere).map(|it| it.0));
-        let origin = match node {
+        let name = match node {
             Some(node) => format!("node {node}"),
             None => format!("the nodes {:?}", Vec::from_iter(survey.hosts.keys())),
         };
         if !others.is_empty() {
             gaps.reasons
-                .push(format!("{}: not on {origin}", out::groups(&others)));
+                .push(format!("{}: not on {name}", out::groups(&others)));
             gaps.missing.extend(&others);
         }
         Self {
             passed_over: others.len(),
-            origin,
+            name,
             uid: survey.uid(),
             folders: BTreeMap::new(),
             groups,

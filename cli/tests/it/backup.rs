@@ -189,7 +189,7 @@ fn the_data_directory_of_a_zookeeper_server_is_named_as_in_its_configuration() {
         index: 1,
         term: 1,
         time_us: 7,
-        origin: 2,
+        proposer: 2,
         token: 1,
         kind: 1,
     };

@@ -89,7 +89,7 @@ impl Node {
                 index,
                 term,
                 time_us: 7,
-                origin: 2,
+                proposer: 2,
                 token: index,
                 kind: 1,
             };
@@ -525,7 +525,7 @@ fn repair_ends_an_exclusion_unless_the_node_has_diverged() {
             known: 5,
             incarnation: recovered.identity.incarnation,
         };
-        log.origin_files()
+        log.life_cycle_files()
             .exclude(&exclusion, cause)
             .expect("written");
         log.close().expect("closed");
@@ -621,7 +621,7 @@ fn a_node_that_is_no_measure_for_its_group_is_not_made_the_only_member() {
         index: RECORDS + 1,
         term: 2,
         time_us: 7,
-        origin: 1,
+        proposer: 1,
         token: 0,
         kind: record::KIND_MEMBERSHIP,
     };

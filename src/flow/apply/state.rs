@@ -169,7 +169,7 @@ impl State {
             entries.clone(),
             &mut self.reply,
             &shared.requests.table,
-            shared.identity.origin,
+            shared.identity.proposer,
             &mut self.effects,
             &on_first_timer,
         );
@@ -265,7 +265,7 @@ impl State {
         let in_force = Some(shared.report.members.get()).filter(|it| **it == membership);
         let membership = in_force.unwrap_or_else(|| Arc::new(membership));
         let before = std::mem::replace(&mut self.membership, membership);
-        if header.origin == shared.identity.origin && header.token != 0 {
+        if header.proposer == shared.identity.proposer && header.token != 0 {
             let outcome = if is_taken_back(&before, &self.membership) {
                 Err(Failure::NotChanged(ChangeError::TakenBack))
             } else {

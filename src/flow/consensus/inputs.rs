@@ -232,12 +232,12 @@ impl Engine {
         }
         match slot.message {
             InBulkMessage::Append(append) => self.step_with_records(now_us, &append, slot),
-            InBulkMessage::Forward { term, origin } => {
+            InBulkMessage::Forward { term, proposer } => {
                 // At the limit of uncommitted entries, proposals are refused. Waiting here would
                 // leave their callers without an answer, and later messages without room.
                 let leads = self.core.term() == term && self.core.takes_forwarded();
                 if leads && self.admits_forwarded(slot.from, &slot.body) {
-                    self.append_forwarded(now_us, origin, &slot.body);
+                    self.append_forwarded(now_us, proposer, &slot.body);
                 } else {
                     self.refuse_forwarded(slot.from, term, &slot.body);
                 }

@@ -81,7 +81,7 @@ impl Engine {
             is_member: is_in_force && !core.is_excluded() && !shared.consensus.is_removed(),
             is_excluded: core.is_excluded(),
             is_stopping: shared.stop() != Stop::No,
-            random: shared.identity.origin ^ core.term(),
+            random: shared.identity.proposer ^ core.term(),
             met: &self.met,
             levels: &shared.network.levels,
             published: &shared.life_cycle,

@@ -300,7 +300,7 @@ impl Engine {
             index,
             term: self.core.term(),
             time_us: self.stamp(),
-            origin: self.shared.identity.origin,
+            proposer: self.shared.identity.proposer,
             token: answered.0,
             kind: KIND_MEMBERSHIP,
         };

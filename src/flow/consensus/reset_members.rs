@@ -57,10 +57,10 @@ impl Engine {
         );
         self.shared.requests.table.sent(token, self.core.term());
         let before = self.shared.life_cycle.number();
-        // The origin has the random number of this process in its low half.
+        // The proposer has the random number of this process in its low half.
         let founding = Membership::founding_after_reset(
             before,
-            self.shared.identity.origin << 32 ^ now_us << 42,
+            self.shared.identity.proposer << 32 ^ now_us << 42,
         );
         self.notify(Event::Leaving(Departure::Reset {
             number: founding,

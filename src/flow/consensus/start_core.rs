@@ -127,12 +127,12 @@ mod tests {
             (1, KIND_TERM_START, Vec::new()),
             (2, KIND_MEMBERSHIP, members.encode()),
         ] {
-            let (term, time_us, origin, token) = (1, 0, 0, 0);
+            let (term, time_us, proposer, token) = (1, 0, 0, 0);
             let header = Header {
                 index,
                 term,
                 time_us,
-                origin,
+                proposer,
                 token,
                 kind,
             };

@@ -71,7 +71,7 @@ pub(crate) struct MemberStart {
     pub(crate) alias: u32,
     /// The list with which the node was started.
     pub(crate) list: Membership,
-    /// A checksum of that list (`storage::Origin::gave_up_with`).
+    /// A checksum of that list (`storage::Creation::gave_up_with`).
     pub(crate) list_number: u32,
     pub(crate) desired: Option<DesiredMembers>,
     /// The group is the only one of its host, and so decides which cluster that is.

@@ -71,8 +71,8 @@ impl Network {
                 Message::Paused { .. } => self.inbound.on_paused(peer, message),
                 _ => self.inbound.on_small_message(peer, message, attached),
             },
-            Ok(Frame::Forward { term, origin }) => {
-                self.inbound.on_forward(peer, term, origin, body)
+            Ok(Frame::Forward { term, proposer }) => {
+                self.inbound.on_forward(peer, term, proposer, body)
             }
             Ok(Frame::Refused { limit }) => self.inbound.on_refused(peer, limit, body),
             // Other work.

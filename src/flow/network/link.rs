@@ -106,8 +106,8 @@ pub(crate) trait Link: StatusLink {
     /// The group has other members or listed nodes now, which are dialed at their addresses.
     /// Nothing to do for a link that reaches all nodes.
     fn set_members(&mut self, _group: u32, _members: Arc<Membership>) {}
-    /// The first generation of the group has this origin (`NetworkCells::origin`).
-    fn set_origin(&mut self, _group: u32, _origin: u32) {}
+    /// The history id of the group's first generation has this random half.
+    fn set_random_half(&mut self, _group: u32, _origin: u32) {}
     /// The group appears to the peers as if it had been closed and opened. No `Down` is reported;
     /// each peer that still fits is up again later.
     fn reannounce(&mut self, announcement: Announcement);

@@ -140,12 +140,12 @@ impl Inbound {
     }
 
     /// Passes on the proposals that a follower has forwarded, or refuses them.
-    pub(super) fn on_forward(&mut self, peer: NodeId, term: u64, origin: u64, body: &[u8]) {
-        let origin_node = origin >> 32;
-        if origin_node != peer.to_u64() {
+    pub(super) fn on_forward(&mut self, peer: NodeId, term: u64, proposer: u64, body: &[u8]) {
+        let proposing_node = proposer >> 32;
+        if proposing_node != peer.to_u64() {
             return self.reject(
                 peer,
-                &format_args!("it forwards proposals of node {origin_node}"),
+                &format_args!("it forwards proposals of node {proposing_node}"),
             );
         }
         if !forward::well_formed(body, self.max_entry_bytes) {
@@ -155,11 +155,11 @@ impl Inbound {
             // The peer has a higher limit.
             let (short, long) = forward::split_by_length(body, self.max_entry_bytes);
             self.refuse_forward(peer, term, &long, self.max_entry_bytes as u64);
-            return self.on_forward(peer, term, origin, &short);
+            return self.on_forward(peer, term, proposer, &short);
         }
         if self.backlog.has_room(body.len()) {
             self.count_arrival(body);
-            let forward = InBulkMessage::Forward { term, origin };
+            let forward = InBulkMessage::Forward { term, proposer };
             self.backlog.bulk(peer, forward, body, &mut self.records);
         } else {
             self.refuse_forward(peer, term, body, 0);
@@ -343,7 +343,7 @@ mod tests {
                 index,
                 term: 2,
                 time_us: 10 * index,
-                origin: 1,
+                proposer: 1,
                 token: 0,
                 kind: 1,
             };
@@ -398,7 +398,7 @@ mod tests {
             index: 4,
             term: 2,
             time_us: 0,
-            origin: 1,
+            proposer: 1,
             token: 0,
             kind: KIND_MEMBERSHIP,
         };

@@ -129,7 +129,7 @@ impl Outbound {
                 BulkMessage::Nothing => {}
                 BulkMessage::Order(order) => orders.push(order),
                 BulkMessage::Forward { term } => {
-                    let head = wire::forward(term, shared.identity.origin);
+                    let head = wire::forward(term, shared.identity.proposer);
                     let sent = link.send(Outgoing {
                         to: slot.to,
                         group,
@@ -454,7 +454,7 @@ mod tests {
                 index,
                 term,
                 time_us: 0,
-                origin: 0,
+                proposer: 0,
                 token: 0,
                 kind: KIND_COMMAND,
             };

@@ -94,20 +94,22 @@ impl Network {
                 self.reannounce(link);
             }
         }
-        self.publish_origin(link);
+        self.publish_random_half(link);
     }
 
-    /// Tells the ports and the link the origin of the group, once its history is settled.
-    pub(crate) fn publish_origin(&self, link: &mut impl Link) {
+    /// Tells the ports and the link the random half of the history id, once that id is final.
+    pub(crate) fn publish_random_half(&self, link: &mut impl Link) {
         let identity = self.admission.identity();
         let is_settled = identity.history.number != 0 && !identity.history.is_tentative;
         let logged = self.shared.report.members.get().founding;
-        let origin = if is_settled { (logged >> 32) as u32 } else { 0 };
-        self.shared.network.set_origin(&self.writer, origin);
-        // A recreated group has a new random origin, so it must not define the cluster's uid: other
+        let random_half = if is_settled { (logged >> 32) as u32 } else { 0 };
+        self.shared
+            .network
+            .set_random_half(&self.writer, random_half);
+        // A recreated group has a new random half, so it must not define the cluster's uid: other
         // hosts may have derived their uid from the group's first generation.
-        if origin != 0 && identity.generation == 0 {
-            link.set_origin(self.announcement.group, origin);
+        if random_half != 0 && identity.generation == 0 {
+            link.set_random_half(self.announcement.group, random_half);
         }
     }
 

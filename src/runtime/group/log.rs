@@ -10,7 +10,7 @@ use crate::config::host::Flush;
 use crate::error::StartError;
 use crate::event::members_of;
 use crate::flow::links::context::replaces_lost_directory;
-use crate::runtime::group::origin::{self, HostCluster};
+use crate::runtime::group::member_start::{self, HostCluster};
 use crate::runtime::group::service;
 use crate::util::clock::Clock;
 
@@ -35,7 +35,7 @@ pub(in crate::runtime) fn open_log(
     options.on_complete = Some(Arc::new(move || append.wake()));
     let (group, node) = (config.group.id, config.host.id);
     let open = |cluster| Log::open(disk.clone(), options.clone(), cluster, group, node);
-    let (log, recovered) = origin::open_log(config, cluster, open)?;
+    let (log, recovered) = member_start::open_log(config, cluster, open)?;
     service::check(config, machine, &recovered)?;
     report_recovery(config, &recovered);
     Ok((log, recovered))

@@ -2,8 +2,8 @@
 
 pub(crate) mod generation;
 pub(super) mod log;
+pub(crate) mod member_start;
 pub(super) mod migration;
-pub(crate) mod origin;
 pub(crate) mod restore;
 pub(crate) mod rings;
 pub(crate) mod service;

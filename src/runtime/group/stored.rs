@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use storage::inspect::{self, Inspection, Outcome};
 use storage::{
-    Backup, Disk, HoldsFile, HostDirectory, HostIdentity, Membership, NewGroup, Origin, StartList,
+    Backup, Creation, Disk, HoldsFile, HostDirectory, HostIdentity, Membership, NewGroup, StartList,
 };
 
 use crate::config::Config;
@@ -212,7 +212,7 @@ fn restore(config: &Config, host: &HostDirectory, former: &Path) -> Result<(), S
     group.members = vec![Member::voter(config.host.id, &config.host.addr)];
     let mut options = storage::Options::default();
     // 0 would say that no list is known.
-    options.created_us = Origin::of_group(former)?.created_us.max(1);
+    options.created_us = Creation::of_group(former)?.created_us.max(1);
     options.segment_bytes = group.segment_bytes;
     options.max_record_bytes = group.max_entry_bytes;
     let new = NewGroup {

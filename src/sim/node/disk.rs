@@ -7,7 +7,7 @@ use storage::medium::File;
 use storage::{Dir, Memory, StorageError};
 
 use crate::config::Config;
-use crate::runtime::group::origin::HostCluster;
+use crate::runtime::group::member_start::HostCluster;
 use crate::runtime::group::stages::Stages;
 use crate::runtime::loan::Lender;
 use crate::sim::rng::Rng;

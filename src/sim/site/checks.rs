@@ -153,7 +153,7 @@ impl Site<'_> {
     }
 
     fn check_state(&mut self, at: usize, state: State) -> CheckResult {
-        let number = self.history_of(at, state.origin);
+        let number = self.history_of(at, state.genesis);
         self.servers[at].state = state;
         let dir = &mut self.servers[at].dir;
         dir.applied = dir.applied.max(state.count);
@@ -197,7 +197,7 @@ impl Site<'_> {
         begun_us: u64,
         state: State,
     ) -> Result<usize, Violation> {
-        let number = self.history_of(at, state.origin);
+        let number = self.history_of(at, state.genesis);
         let history = &mut self.histories[number];
         let mut earlier = history.answered.iter().rev();
         let floor = earlier.find(|seen| seen.0 < begun_us).map_or(0, |it| it.1);

@@ -22,7 +22,7 @@ pub(super) enum Begin {
 
 #[derive(Debug)]
 pub(super) struct History {
-    /// `State::origin`, and the founding number of the group.
+    /// `State::genesis`, and the founding number of the group.
     pub(super) key: (u64, u64),
     /// The founding number in the log, which a skipped command does not change.
     pub(super) logged_founding: u64,
@@ -76,21 +76,21 @@ impl History {
 }
 
 impl Site<'_> {
-    /// The history of a server that has a state with this origin.
-    pub(super) fn history_of(&mut self, at: usize, origin: u64) -> usize {
+    /// The history of a server that has a state with this genesis.
+    pub(super) fn history_of(&mut self, at: usize, genesis: u64) -> usize {
         let running = self.servers[at].running.as_ref().expect("it runs");
         let founding = running.founding();
-        let key = (origin, founding);
+        let key = (genesis, founding);
         // A skipped command changes the number that a node announces, and not that in its log.
         let logged = running.process.shared.report.members.get().founding;
         let find = |key| self.histories.iter().position(|one| one.key == key);
-        let unskipped = || find((origin, logged)).filter(|_| self.has_skipped);
+        let unskipped = || find((genesis, logged)).filter(|_| self.has_skipped);
         if let Some(found) = find(key).or_else(unskipped) {
             return found;
         }
         let begin = if self.restored.contains(&founding) {
             Begin::Restored
-        } else if self.histories.iter().any(|one| one.key.0 == origin) {
+        } else if self.histories.iter().any(|one| one.key.0 == genesis) {
             Begin::Reset
         } else {
             Begin::Founded

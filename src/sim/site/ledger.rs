@@ -14,24 +14,24 @@ use crate::types::{Index, StateDigest, Term};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     /// Stands for the first entry of the log; 0 before it.
-    pub(super) origin: u64,
+    pub(super) genesis: u64,
     pub(super) count: u64,
     pub(super) hash: u64,
 }
 
 impl State {
     fn encode(&self) -> Vec<u8> {
-        let words = [self.origin, self.count, self.hash];
+        let words = [self.genesis, self.count, self.hash];
         words.map(u64::to_le_bytes).concat()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let ([origin, count, hash], []) = bytes.as_chunks() else {
+        let ([genesis, count, hash], []) = bytes.as_chunks() else {
             return None;
         };
-        let [origin, count, hash] = [*origin, *count, *hash].map(u64::from_le_bytes);
+        let [genesis, count, hash] = [*genesis, *count, *hash].map(u64::from_le_bytes);
         Some(Self {
-            origin,
+            genesis,
             count,
             hash,
         })
@@ -66,8 +66,8 @@ impl Ledger {
 
     fn add(&mut self, what: u64, time_us: u64) {
         let state = &mut self.state;
-        if state.origin == 0 {
-            state.origin = mix(time_us).max(1);
+        if state.genesis == 0 {
+            state.genesis = mix(time_us).max(1);
         }
         state.count += 1;
         state.hash = mix(state.hash ^ what) ^ time_us;

@@ -11,7 +11,7 @@ use crate::error::Fault;
 use crate::flow::network;
 use crate::flow::network::multiplexer::OpenGroups;
 use crate::node::backup::term_step;
-use crate::runtime::group::origin::HostCluster;
+use crate::runtime::group::member_start::HostCluster;
 use crate::session::{SessionLimits, Sessions};
 use crate::sim::invariants::seen::SeenNode;
 use crate::sim::invariants::standstill::Spins;

@@ -24,7 +24,7 @@ impl World<'_> {
         if subscriber.outdated_by > Some(process.shared.report.members.get().index) {
             return Ok(());
         }
-        let here = process.shared.identity.origin;
+        let here = process.shared.identity.proposer;
         let outcome = match &mut subscriber.subscription {
             Some((replica, subscription)) if *replica == here => subscription.try_next(),
             Some(_) if self.rng.chance(800_000) => return Ok(()),

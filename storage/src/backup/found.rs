@@ -139,7 +139,7 @@ fn append_restored(last: &SnapshotMeta, log: &mut Log<Disk>) -> Result<(), Stora
         index: last.index + 1,
         term: last.term,
         time_us: last.time_us,
-        origin: 0,
+        proposer: 0,
         token: 0,
         kind: KIND_RESTORED,
     };

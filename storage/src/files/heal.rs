@@ -211,7 +211,7 @@ pub(crate) fn is_leftover<D: Dir>(dir: &D, incarnation: u64) -> Result<bool, Sto
     // Earlier releases set no mark, but the file of a replacement is as old as its directory.
     let is_older = |(loss, progress): (DataLoss, u8)| progress & GIVING_UP != 0 || loss.replaces;
     Ok(read_file(dir, incarnation)?.is_some_and(is_older)
-        && IdentityFile::read_origin(dir, "")?.gave_up_with.is_some())
+        && IdentityFile::read_creation(dir, "")?.gave_up_with.is_some())
 }
 
 /// `progress`: the flags [`CUTTING`] and [`GIVING_UP`].

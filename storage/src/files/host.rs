@@ -9,9 +9,9 @@
 //! ```
 //!
 //! The file is written first, before any group exists, and changes only with the cluster of its
-//! only group (`log/origin.rs`). So groups without it mean that it was lost, or that the groups
-//! were copied from elsewhere, and the directory is refused. Only groups of c85b340, which had no
-//! such file, get it before their migration. It holds two copies.
+//! only group (`log/life_cycle_files.rs`). So groups without it mean that it was lost, or that the
+//! groups were copied from elsewhere, and the directory is refused. Only groups of c85b340, which
+//! had no such file, get it before their migration. It holds two copies.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,21 +3,21 @@
 //!
 //! ```text
 //!  0        8        12    14     16        24      28     30        32     40            48
-//!  ├ magic ─┼ crc32c ┼ ver ┼ len ─┼ cluster ┼ group ┼ kind ┼ version ┼ node ┼ incarnation ┼ len bytes ┼ … zeros ┼ origin ┼ service ┤ 4096
+//!  ├ magic ─┼ crc32c ┼ ver ┼ len ─┼ cluster ┼ group ┼ kind ┼ version ┼ node ┼ incarnation ┼ len bytes ┼ … zeros ┼ creation ┼ service ┤ 4096
 //! ```
 //!
 //! It is the last file written when a directory is created: a directory without it holds no log
-//! yet. It changes only while the log is empty (`log/origin.rs`). Nothing else on the disk has
-//! these ids, so the file holds two copies.
+//! yet. It changes only while the log is empty (`log/life_cycle_files.rs`). Nothing else on the
+//! disk has these ids, so the file holds two copies.
 
 use std::path::Path;
 
 use ringraft_session::NodeId;
 
 use crate::error::StorageError;
+use crate::files::creation::Creation;
 use crate::files::machine_format::{MachineFormat, ServiceName};
 use crate::files::old_identity::OldIdentity;
-use crate::files::origin::Origin;
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::medium::Dir;
 use crate::medium::disk::Disk;
@@ -29,8 +29,8 @@ const HEAD: usize = 48;
 /// The last bytes of a copy.
 const SERVICE_AT: usize = COPY_LEN - ServiceName::MAX;
 /// The bytes before them. The longest membership ends before.
-const ORIGIN_AT: usize = SERVICE_AT - Origin::LEN;
-const _: () = assert!(HEAD + MAX_BYTES <= ORIGIN_AT);
+const CREATION_AT: usize = SERVICE_AT - Creation::LEN;
+const _: () = assert!(HEAD + MAX_BYTES <= CREATION_AT);
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr iden\n");
 
@@ -59,18 +59,18 @@ pub struct IdentityFile {
     pub founding: Option<Membership>,
 }
 
-impl Origin {
+impl Creation {
     /// Reads it from the directory of a group that is not open.
     ///
     /// # Errors
     /// The file `identity` cannot be read.
     pub fn of_group(path: &Path) -> Result<Self, StorageError> {
-        IdentityFile::read_origin(&Disk::new(path), "")
+        IdentityFile::read_creation(&Disk::new(path), "")
     }
 }
 
 impl IdentityFile {
-    pub(crate) fn encode(&self, origin: Origin) -> [u8; COPY_LEN] {
+    pub(crate) fn encode(&self, creation: Creation) -> [u8; COPY_LEN] {
         let id = &self.identity;
         let founding = self
             .founding
@@ -85,7 +85,7 @@ impl IdentityFile {
         out[32..40].copy_from_slice(&id.node_id.to_u64().to_le_bytes());
         out[40..48].copy_from_slice(&id.incarnation.to_le_bytes());
         out[HEAD..HEAD + founding.len()].copy_from_slice(&founding);
-        out[ORIGIN_AT..SERVICE_AT].copy_from_slice(&origin.encode());
+        out[CREATION_AT..SERVICE_AT].copy_from_slice(&creation.encode());
         let service = id.machine.service.as_bytes();
         out[SERVICE_AT..SERVICE_AT + service.len()].copy_from_slice(service);
         small_file::write_header(&mut out, MAGIC, VERSION);
@@ -129,9 +129,9 @@ impl IdentityFile {
     }
 
     /// Reads how the directory of the log in `folder` began.
-    pub(crate) fn read_origin<D: Dir>(dir: &D, folder: &str) -> Result<Origin, StorageError> {
+    pub(crate) fn read_creation<D: Dir>(dir: &D, folder: &str) -> Result<Creation, StorageError> {
         let name = format!("{folder}{IDENTITY_NAME}");
-        let decode = |bytes: &[u8; COPY_LEN]| Ok(Origin::decode(&bytes[ORIGIN_AT..]));
+        let decode = |bytes: &[u8; COPY_LEN]| Ok(Creation::decode(&bytes[CREATION_AT..]));
         Ok(small_file::read_copies(dir, &name, (MAGIC, VERSION), decode)?.0)
     }
 
@@ -139,17 +139,17 @@ impl IdentityFile {
     pub(crate) fn publish<D: Dir>(
         &self,
         dir: &D,
-        origin: Origin,
+        creation: Creation,
         sync: bool,
     ) -> Result<(), StorageError> {
-        small_file::replace_copies(dir, IDENTITY_NAME, &self.encode(origin), sync)
+        small_file::replace_copies(dir, IDENTITY_NAME, &self.encode(creation), sync)
     }
 }
 
 /// Whether the directory of the log in `folder`, which is empty or ends with `/`, is known to have
 /// changed its cluster.
 pub(crate) fn has_changed_cluster<D: Dir>(dir: &D, folder: &str) -> bool {
-    IdentityFile::read_origin(dir, folder).is_ok_and(|origin| origin.has_changed_cluster)
+    IdentityFile::read_creation(dir, folder).is_ok_and(|creation| creation.has_changed_cluster)
 }
 
 impl Identity {

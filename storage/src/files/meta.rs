@@ -212,7 +212,7 @@ impl<F: File> Meta<F> {
         }
     }
 
-    /// Whether a file of unknown origin holds a term, a vote or an unfinished operation.
+    /// Whether a file of an unknown directory holds a term, a vote or an unfinished operation.
     pub(crate) fn is_used(file: &F) -> Result<bool, StorageError> {
         let len = file.length().doing("read the length of", file.path())?;
         let new = |slot: &Slot| slot.state == MetaState::default();

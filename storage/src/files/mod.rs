@@ -4,7 +4,7 @@
 //! | file | module | content |
 //! |---|---|---|
 //! | `host` | `host` | cluster and node of a process's directory, which holds those of its groups |
-//! | `identity` | `identity`, `origin` | cluster, group, node and incarnation of a group's directory; the founding members |
+//! | `identity` | `identity`, `creation` | cluster, group, node and incarnation of a group's directory; the founding members |
 //! | `list` | `start_list` | the list of members with which the node was last started |
 //! | `meta` | `meta`, `commit`, `needs_journal` | term, vote, an unfinished truncation or reset; the commit index; whether the log needs the journal |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |
@@ -22,6 +22,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod commit;
+pub(crate) mod creation;
 pub(crate) mod exclusion;
 pub(crate) mod generation;
 pub(crate) mod heal;
@@ -34,7 +35,6 @@ pub(crate) mod marker;
 pub(crate) mod meta;
 pub(crate) mod needs_journal;
 pub(crate) mod old_identity;
-pub(crate) mod origin;
 pub(crate) mod patch;
 pub(crate) mod roster;
 pub(crate) mod settings;

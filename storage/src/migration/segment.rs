@@ -1,9 +1,9 @@
-//! Converts a segment of c85b340: the cluster in its header, and the origin of its commands. Every
-//! record keeps its place.
+//! Converts a segment of c85b340: the cluster in its header, and the proposer of its commands.
+//! Every record keeps its place.
 //!
 //! In c85b340 the id of a session was the index of the entry that opened it. Now the random half of
-//! that entry's origin is mixed in. Replayed as it is, the log would open its sessions under other
-//! ids, and drop all their commands as expired. With zeros there, the ids are the old ones.
+//! that entry's proposer is mixed in. Replayed as it is, the log would open its sessions under
+//! other ids, and drop all their commands as expired. With zeros there, the ids are the old ones.
 //! Otherwise that half only tells a process which entries it has proposed, and these processes have
 //! ended.
 
@@ -75,7 +75,7 @@ fn convert_records(bytes: &mut [u8]) -> (usize, RecordError) {
         };
         let mut header = record.header;
         if header.kind == KIND_COMMAND {
-            header.origin &= !u64::from(u32::MAX);
+            header.proposer &= !u64::from(u32::MAX);
             encoded.clear();
             record::encode_into(&mut encoded, &header, record.payload);
             bytes[at..at + len].copy_from_slice(&encoded);
@@ -91,15 +91,15 @@ mod tests {
     use crate::simulated::memory::Memory;
 
     #[test]
-    fn records_of_any_length_lose_the_random_half_of_their_origin() {
-        let segment = |origin| {
+    fn records_of_any_length_lose_the_nonce_of_their_proposer() {
+        let segment = |proposer| {
             let mut bytes = vec![0; RECORDS_AT as usize];
             for (index, len) in (1..).zip([PIECE - 80, 100, 2 * PIECE, 0, PIECE - 56, 9]) {
                 let header = Header {
                     index,
                     term: 1,
                     time_us: 2,
-                    origin,
+                    proposer,
                     token: 3,
                     kind: KIND_COMMAND,
                 };

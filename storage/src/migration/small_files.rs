@@ -6,10 +6,10 @@
 //! ```
 
 use crate::error::{Doing, StorageError};
+use crate::files::creation::Creation;
 use crate::files::identity::{IDENTITY_NAME, IdentityFile};
 use crate::files::known_peers::PEERS_NAME;
 use crate::files::meta::{META_LEN, META_NAME};
-use crate::files::origin::Origin;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::medium::{Dir, File};
 use crate::membership::{Member, Membership, node_id_at};
@@ -36,7 +36,7 @@ pub(super) fn convert<D: Dir>(
     small_file::replace_copies(
         dir,
         &converted(IDENTITY_NAME),
-        &identity.encode(Origin::default()),
+        &identity.encode(Creation::default()),
         true,
     )
 }

@@ -98,6 +98,7 @@ use ringraft_session::NodeId;
 use crate::decision::{Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;
+use crate::files::creation::Creation;
 use crate::files::exclusion::Exclusion;
 use crate::files::heal::{self, HEAL_NAME, HealFile};
 use crate::files::host;
@@ -105,7 +106,6 @@ use crate::files::identity::{IDENTITY_NAME, Identity, IdentityFile};
 use crate::files::known_peers::{KnownPeers, PEERS_NAME};
 use crate::files::meta::{META_LEN, META_NAME, Meta, MetaState};
 use crate::files::needs_journal;
-use crate::files::origin::Origin;
 use crate::files::small_file::Copies;
 use crate::log::Log;
 use crate::log::loaded::{Loaded, Parts};
@@ -517,8 +517,8 @@ impl<D: Dir> Opening<D> {
             self.found.push(found);
         }
         if copies == Copies::One {
-            let origin = IdentityFile::read_origin(&self.dir, "")?;
-            identity.publish(&self.dir, origin, self.options.sync)?;
+            let creation = IdentityFile::read_creation(&self.dir, "")?;
+            identity.publish(&self.dir, creation, self.options.sync)?;
             let found = Decision::new(IDENTITY_NAME, Found::CopyDamaged);
             self.found.push(found);
         }
@@ -622,5 +622,5 @@ fn create<D: Dir>(dir: &D, options: &Options, identity: Identity) -> Result<(), 
         }
     }
     let founding = options.founding.clone();
-    IdentityFile { identity, founding }.publish(dir, Origin::at(options.created_us), sync)
+    IdentityFile { identity, founding }.publish(dir, Creation::at(options.created_us), sync)
 }

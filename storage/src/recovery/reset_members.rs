@@ -49,7 +49,7 @@ impl<D: Dir> Log<D> {
             index,
             term,
             time_us: recovered.last_time_us,
-            origin: 0,
+            proposer: 0,
             token: 0,
             kind: KIND_MEMBERSHIP,
         };

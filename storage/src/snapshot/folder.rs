@@ -17,7 +17,7 @@ use crate::warnings::{Survived, if_present};
 
 pub(super) struct Folder<D: Dir> {
     pub(super) dir: D,
-    /// Changes only while there is no snapshot (`log/origin.rs`).
+    /// Changes only while there is no snapshot (`log/life_cycle_files.rs`).
     pub(super) cluster_id: AtomicU64,
     pub(super) group_id: u32,
     pub(super) io_mode: IoMode,

@@ -163,7 +163,7 @@ fn a_damaged_snapshot_is_set_aside() {
 #[test]
 fn a_damaged_record_is_still_found() {
     let mut files = golden();
-    last(&mut files, "4.seg")[4096 + 33] ^= 1; // In the half of the origin that is cleared.
+    last(&mut files, "4.seg")[4096 + 33] ^= 1; // In the half of the proposer that is cleared.
     let (_, found) = migrated(&files);
     assert!(found.last_index < 304 && found.data_loss.is_some());
 }

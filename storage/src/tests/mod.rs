@@ -3,6 +3,7 @@
 mod append;
 mod backup;
 mod commit;
+mod creation;
 #[cfg(target_os = "linux")]
 mod descriptors;
 mod env;
@@ -14,7 +15,6 @@ mod inspect;
 mod journal_limit;
 mod migration;
 mod model;
-mod origin;
 mod purge;
 mod record_repair;
 mod recovery;
@@ -49,7 +49,7 @@ pub(crate) use skip::skip;
 pub(crate) const CLUSTER: u64 = 0xC1;
 pub(crate) const GROUP: u32 = 5;
 pub(crate) const NODE: NodeId = NodeId(2);
-const RUN_ORIGIN: u64 = 9;
+const RUN_PROPOSER: u64 = 9;
 
 /// A group of one voter: a node without peers.
 pub(crate) fn alone() -> Membership {
@@ -96,7 +96,7 @@ pub(crate) fn header(index: u64, term: u64) -> Header {
         index,
         term,
         time_us: index * 1000 + term,
-        origin: NODE.to_u64(),
+        proposer: NODE.to_u64(),
         token: index,
         kind: 1,
     }
@@ -115,7 +115,7 @@ pub(crate) fn batch(first: u64, last: u64, term: u64, len: usize) -> Vec<u8> {
 pub(crate) fn header_in_run(index: u64, term: u64) -> Header {
     Header {
         time_us: term,
-        origin: RUN_ORIGIN,
+        proposer: RUN_PROPOSER,
         token: (index % 7) << (index / 7 % 3 * 30),
         ..header(index, term)
     }
@@ -123,7 +123,10 @@ pub(crate) fn header_in_run(index: u64, term: u64) -> Header {
 
 /// Like [`batch`], in runs.
 pub(crate) fn batch_in_runs(first: u64, last: u64, term: u64, len: usize) -> Vec<u8> {
-    let (mut bytes, mut writer) = (Vec::new(), EntryWriter::new(first, term, term, RUN_ORIGIN));
+    let (mut bytes, mut writer) = (
+        Vec::new(),
+        EntryWriter::new(first, term, term, RUN_PROPOSER),
+    );
     for index in first..=last {
         writer.push(
             &mut bytes,
@@ -254,8 +257,8 @@ pub(crate) fn contents(reader: &crate::Reader, first: u64, last: u64) -> Vec<(u6
         for record in Records::new(slice.as_ref()) {
             let record = record.expect("sound");
             let Header { index, term, .. } = record.header;
-            let expected = match record.header.origin {
-                RUN_ORIGIN => header_in_run(index, term),
+            let expected = match record.header.proposer {
+                RUN_PROPOSER => header_in_run(index, term),
                 _ => header(index, term),
             };
             assert_eq!((index, record.header), (next, expected));

@@ -57,7 +57,7 @@ fn append(log: &mut Log<SharedDisk>, round: u64) {
             index,
             term: 1,
             time_us: index,
-            origin: 1,
+            proposer: 1,
             token: 0,
             kind: 1,
         };

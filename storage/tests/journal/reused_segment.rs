@@ -75,7 +75,7 @@ fn append_bytes<D: Dir>(log: &mut Log<D>, len: usize) {
         index,
         term: 1,
         time_us: index,
-        origin: 1,
+        proposer: 1,
         token: 0,
         kind: 1,
     };

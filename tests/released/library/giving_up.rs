@@ -39,7 +39,7 @@ fn record() {
         let opened = Log::open(Disk::new(&group), options, CLUSTER, 0, NodeId(1));
         let mut log = opened.expect("it opens").0;
         log.lost_records(LOST_INDEX, 2).expect("written");
-        let give_up = || log.origin_files().give_up_founding(CLUSTER, 5);
+        let give_up = || log.life_cycle_files().give_up_founding(CLUSTER, 5);
 
         let obstacle = group.join("identity.tmp");
         fs::create_dir(&obstacle).expect("created");

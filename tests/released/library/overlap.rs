@@ -84,7 +84,7 @@ pub(super) fn write_rounds(case: &mut Case, dir: &Path) {
         index: found.last_index,
         term: found.vote.term,
         time_us: found.last_time_us,
-        origin: 0,
+        proposer: 0,
         token: 0,
         kind: KIND_COMMAND,
     };

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use ringbuf::Waker;
 use storage::{
-    Dir, Exclusion, ExclusionCause, KnownPeers, Log, OriginFiles, StartList, StorageError,
+    Dir, Exclusion, ExclusionCause, KnownPeers, LifeCycleFiles, Log, StartList, StorageError,
 };
 
 use crate::flow::links::handoff::slot::Slot;
@@ -107,7 +107,7 @@ impl UpdateRequest {
 pub(crate) struct PeerFiles<D: Dir> {
     /// Node and group, for log lines.
     ids: (u32, u32),
-    origin: OriginFiles<D>,
+    files: LifeCycleFiles<D>,
     known: KnownPeers<D>,
     request: Arc<UpdateRequest>,
     set_generation: Option<SetGeneration>,
@@ -124,7 +124,7 @@ impl<D: Dir> PeerFiles<D> {
     ) -> Self {
         Self {
             ids,
-            origin: log.origin_files(),
+            files: log.life_cycle_files(),
             known: log.known_peers(),
             request,
             set_generation,
@@ -152,7 +152,7 @@ impl<D: Dir> PeerFiles<D> {
         let Some(list) = self.request.list.take() else {
             return 0;
         };
-        if let Err(error) = self.origin.save_start_list(&list) {
+        if let Err(error) = self.files.save_start_list(&list) {
             let (node, group) = self.ids;
             tracing::warn!(
                 node,
@@ -183,7 +183,7 @@ impl<D: Dir> PeerFiles<D> {
             }) => {
                 self.has_reset = true;
                 self.known.reset(0)?;
-                self.origin.give_up_founding(cluster, list)?;
+                self.files.give_up_founding(cluster, list)?;
                 if let (Some(generation), Some(set)) = (generation, &self.set_generation) {
                     set(generation)?;
                 }
@@ -195,7 +195,7 @@ impl<D: Dir> PeerFiles<D> {
         self.known
             .record_and_retain(&update.incarnations, level, keeps)?;
         match &update.exclusion {
-            Some((exclusion, cause)) => self.origin.exclude(exclusion, *cause),
+            Some((exclusion, cause)) => self.files.exclude(exclusion, *cause),
             None => Ok(()),
         }
     }

@@ -432,8 +432,8 @@ impl InSmall {
 pub(crate) enum InBulkMessage {
     /// Entries, verified record by record.
     Append(Message),
-    /// Proposals from the node and process `origin`, for the leader of `term`.
-    Forward { term: u64, origin: u64 },
+    /// Proposals from the node and process `proposer`, for the leader of `term`.
+    Forward { term: u64, proposer: u64 },
     /// The peer forwards no proposals for now: `Message::Paused`.
     Paused(Message),
     /// Tokens of this node's proposals that a leader did not append. A nonzero `limit` is the size

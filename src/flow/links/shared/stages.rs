@@ -129,7 +129,7 @@ pub(crate) struct NetworkCells {
     /// Changes only while the log is empty (`life_cycle/admission/verdicts.rs`).
     cluster: AtomicU64,
     generation: AtomicU16,
-    origin: AtomicU32,
+    random_half: AtomicU32,
     pub(crate) levels: PeerLevels,
 }
 
@@ -138,7 +138,7 @@ impl NetworkCells {
         Self {
             cluster: AtomicU64::new(context.recovered.identity.cluster_id),
             generation: AtomicU16::new(context.config.group.generation.unwrap_or(0)),
-            origin: AtomicU32::new(0),
+            random_half: AtomicU32::new(0),
             levels: PeerLevels::new(&context.log.known_peers().list()),
         }
     }
@@ -151,14 +151,14 @@ impl NetworkCells {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// The high half of the history in the log, which a restore changes, and a skipped command does
-    /// not. 0 until the history is settled.
-    pub(crate) fn origin(&self) -> u32 {
-        self.origin.load(Ordering::Relaxed)
+    /// The random half of the history id in the log. A restore changes it, and a skipped command
+    /// does not. 0 until the history id is final.
+    pub(crate) fn random_half(&self) -> u32 {
+        self.random_half.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_origin(&self, _: &NetworkWriter, origin: u32) {
-        self.origin.store(origin, Ordering::Relaxed);
+    pub(crate) fn set_random_half(&self, _: &NetworkWriter, random_half: u32) {
+        self.random_half.store(random_half, Ordering::Relaxed);
     }
 
     /// The node has given up its own group, and waits to join the group of this cluster and

@@ -151,7 +151,7 @@ impl TermCheck {
             let is_missing = log.written() < theirs.index && leads(theirs.term);
             let own = own.or(is_missing.then_some(EntryMark {
                 time_us: 0,
-                origin: 0,
+                proposer: 0,
                 ..theirs
             }));
             let has_answer = own.is_some_and(|own| own.index == 1);
@@ -197,7 +197,7 @@ fn mark_at(log: &Reader, index: Index) -> Option<EntryMark> {
         index,
         term: header.term,
         time_us: header.time_us,
-        origin: header.origin,
+        proposer: header.proposer,
     })
 }
 
@@ -232,7 +232,7 @@ mod tests {
                 index,
                 term: entry[..1].parse().expect("a term"),
                 time_us: 0,
-                origin: entry.as_bytes()[1].into(),
+                proposer: entry.as_bytes()[1].into(),
                 token: 0,
                 kind: record::KIND_COMMAND,
             };

@@ -50,7 +50,7 @@ fn without_sessions_a_command_that_was_overtaken_is_not_repeated() {
         has_sessions: false,
         generation: 0,
         uid: 0,
-        origin: 0,
+        random_half: 0,
     };
     node.send(&frame(wire::STATUS, |out| status.encode(out)));
     let mut answer = |answers: &[(u32, Outcome)]| {

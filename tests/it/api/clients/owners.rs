@@ -51,7 +51,7 @@ fn status() -> Vec<u8> {
         has_sessions: true,
         generation: 0,
         uid: 0,
-        origin: 0,
+        random_half: 0,
     };
     frame(wire::STATUS, |out| status.encode(out))
 }

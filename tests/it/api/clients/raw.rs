@@ -116,23 +116,23 @@ fn a_node_answers_the_documented_bytes_with_the_documented_bytes() {
     let service = Service::start(1, &ServeOptions::new(), echo, |builder| {
         builder.cluster("0x4d")
     });
-    let origin = until_some("the node knows the origin of its group", || {
+    let random_half = until_some("the node knows the random half of its group", || {
         let mut raw = Raw::connect(service.addresses[0]);
         raw.send(&hello(4, 4));
         let [_, status] = [(); 2].map(|()| raw.next().expect("a frame"));
         let status = Status::decode(&status.body).expect("a status");
-        (status.origin != 0).then_some(status.origin)
+        (status.random_half != 0).then_some(status.random_half)
     });
-    // The origin is random, so it replaces the documented one, which ends a status.
-    let with_origin = |bytes: Vec<u8>| {
+    // The node's random half replaces the documented one, which ends a status.
+    let with_random_half = |bytes: Vec<u8>| {
         let mut answer = decode_all(&bytes, usize::MAX).0.remove(0);
         if answer.kind != wire::STATUS {
             return bytes;
         }
-        *answer.body.last_chunk_mut().expect("an origin") = origin.to_le_bytes();
+        *answer.body.last_chunk_mut().expect("a random half") = random_half.to_le_bytes();
         answer.encode(true)
     };
-    let answers = Vec::from_iter(documented('<').into_iter().map(with_origin));
+    let answers = Vec::from_iter(documented('<').into_iter().map(with_random_half));
     let mut raw = Raw::connect(service.addresses[0]);
     assert_eq!(answers.len(), 5);
     for (request, expected) in

@@ -134,7 +134,7 @@ impl Appender for Ours {
                 index,
                 term: 1,
                 time_us: 0,
-                origin: 1,
+                proposer: 1,
                 token: index,
                 kind: 1,
             };

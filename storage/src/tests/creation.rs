@@ -64,16 +64,16 @@ fn with_power_cuts(
 #[test]
 fn a_directory_has_given_up_founding_as_a_whole_or_not_at_all() {
     let incarnation = founder(&Memory::new(1)).identity().incarnation;
-    let give_up = |log: &mut Log<Memory>| log.origin_files().give_up_founding(OTHER_CLUSTER, 5);
+    let give_up = |log: &mut Log<Memory>| log.life_cycle_files().give_up_founding(OTHER_CLUSTER, 5);
     with_power_cuts(founder, give_up, |left, is_done| {
         let (log, found) = reopen(left);
-        let origin = log.origin_files().origin().expect("sound");
+        let creation = log.life_cycle_files().creation().expect("sound");
         let has_given_up = found.founding.is_none();
         assert!(has_given_up || !is_done);
         assert_eq!(found.identity.cluster_id == OTHER_CLUSTER, has_given_up);
-        assert_eq!(origin.gave_up_with, has_given_up.then_some(5));
+        assert_eq!(creation.gave_up_with, has_given_up.then_some(5));
         assert_eq!(
-            (origin.created_us, found.identity.incarnation),
+            (creation.created_us, found.identity.incarnation),
             (77, incarnation)
         );
     });
@@ -92,7 +92,7 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
         replace_file(dir, HEAL_NAME, 64, &[7; 64], &[0], true).expect("written");
         log
     };
-    let give_up = |log: &mut Log<Memory>| log.origin_files().give_up_founding(CLUSTER, 5);
+    let give_up = |log: &mut Log<Memory>| log.life_cycle_files().give_up_founding(CLUSTER, 5);
     for (prepare, replaces) in [
         (replacement as fn(&Memory) -> Log<Memory>, true),
         (with_lost_records, false),
@@ -106,8 +106,8 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
             let (log, found) = reopen(left);
             let is_missing = matches!(inspection.heal, SmallFile::Missing);
             assert_eq!(is_missing, found.data_loss.is_none());
-            let origin = log.origin_files().origin().expect("sound");
-            assert_eq!(origin.replaces, replaces && found.founding.is_none());
+            let creation = log.life_cycle_files().creation().expect("sound");
+            assert_eq!(creation.replaces, replaces && found.founding.is_none());
             assert_eq!(found.data_loss, found.founding.map(|_| before.clone()));
         });
     }
@@ -118,7 +118,7 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
 fn a_start_ends_the_loss_of_a_replacement_that_has_given_up_and_keeps_a_later_one() {
     let memory = Memory::new(1);
     let log = replacement(&memory);
-    let given_up = log.origin_files().give_up_founding(CLUSTER, 5);
+    let given_up = log.life_cycle_files().give_up_founding(CLUSTER, 5);
     given_up.expect("written");
     heal::create_for_replacement(&memory, log.identity().incarnation, true).expect("written");
     drop(log);
@@ -133,7 +133,7 @@ fn a_start_ends_the_loss_of_a_replacement_that_has_given_up_and_keeps_a_later_on
 fn a_log_that_has_changed_its_cluster_keeps_its_records_and_snapshots() {
     let memory = Memory::new(1);
     let mut log = founder(&memory);
-    let files = log.origin_files();
+    let files = log.life_cycle_files();
     files.give_up_founding(OTHER_CLUSTER, 5).expect("written");
     log.append_some(5, 1, 100);
     log.flush();
@@ -161,7 +161,7 @@ fn the_host_follows_its_only_group_to_another_cluster() {
     for cluster in [OTHER_CLUSTER, CLUSTER] {
         let cluster_id = open().identity().cluster_id;
         let opened = Log::open(Disk::new(&path), small(), cluster_id, GROUP, NODE);
-        let files = opened.expect("sound").0.origin_files();
+        let files = opened.expect("sound").0.life_cycle_files();
         files.found_anew(cluster, alone()).expect("written");
         drop(files);
         assert_eq!(open().identity().cluster_id, cluster);
@@ -177,15 +177,19 @@ fn the_start_list_is_the_old_one_or_the_new_one() {
     };
     let prepare = |memory: &Memory| {
         let log = founder(memory);
-        assert_eq!(log.origin_files().start_list().expect("sound"), None);
-        log.origin_files()
+        assert_eq!(log.life_cycle_files().start_list().expect("sound"), None);
+        log.life_cycle_files()
             .save_start_list(&list(false))
             .expect("written");
         log
     };
-    let save = |log: &mut Log<Memory>| log.origin_files().save_start_list(&list(true));
+    let save = |log: &mut Log<Memory>| log.life_cycle_files().save_start_list(&list(true));
     with_power_cuts(prepare, save, |left, is_done| {
-        let found = reopen(left).0.origin_files().start_list().expect("sound");
+        let found = reopen(left)
+            .0
+            .life_cycle_files()
+            .start_list()
+            .expect("sound");
         assert!(found == Some(list(true)) || !is_done && found == Some(list(false)));
     });
 }
@@ -214,7 +218,7 @@ fn an_exclusion_keeps_its_cause() {
         known: 9,
         incarnation: 3,
     };
-    let files = founder(&memory).origin_files();
+    let files = founder(&memory).life_cycle_files();
     files
         .exclude(&exclusion, ExclusionCause::Diverged)
         .expect("written");
@@ -226,7 +230,7 @@ fn an_exclusion_keeps_its_cause() {
         .damage();
     assert!(damage.concat().contains("entries contradict"), "{damage:?}");
     assert_eq!(
-        log.origin_files().exclusion_cause(),
+        log.life_cycle_files().exclusion_cause(),
         ExclusionCause::Diverged
     );
 }

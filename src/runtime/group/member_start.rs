@@ -36,13 +36,13 @@ pub(crate) fn open_log<D: Dir>(
     mut open: impl FnMut(u64) -> Result<(Log<D>, Recovered), StorageError>,
 ) -> Result<(Log<D>, Recovered), StorageError> {
     let (log, recovered) = open(cluster.id)?;
-    let (files, mut peers) = (log.origin_files(), log.known_peers());
+    let (files, mut peers) = (log.life_cycle_files(), log.known_peers());
     let is_empty = recovered.last_index == 0 && recovered.excluded.is_none();
     if recovered.is_new || !is_empty || peers.founding() != 0 || config.group.members.is_empty() {
         return Ok((log, recovered));
     }
     let founding = config.group.founding_membership();
-    let has_other_list = match (&recovered.founding, files.origin()?.gave_up_with) {
+    let has_other_list = match (&recovered.founding, files.creation()?.gave_up_with) {
         (_, Some(list)) => list != list_number(&founding),
         (Some(own), None) => {
             config.group.follow_list && recovered.data_loss.is_none() && *own != founding
@@ -114,9 +114,9 @@ impl MemberStart {
         recovered: &Recovered,
         housekeeping: Vec<Vec<u8>>,
     ) -> Result<Self, StorageError> {
-        let files = log.origin_files();
-        let origin = files.origin()?;
-        let created_us = origin.created_us;
+        let files = log.life_cycle_files();
+        let creation = files.creation()?;
+        let created_us = creation.created_us;
         let list = config.group.founding_membership();
         let follows = config.group.follow_list && !list.members().is_empty();
         let settled = recovered.memberships().filter(|one| !one.joint);
@@ -151,7 +151,7 @@ impl MemberStart {
         let exclusion_cause = recovered.excluded.map(|_| files.exclusion_cause());
         // The operator's consent holds until a leader has named the directory.
         let loss = recovered.data_loss.as_ref();
-        let has_consent = origin.replaces || loss.is_some_and(|loss| loss.replaces);
+        let has_consent = creation.replaces || loss.is_some_and(|loss| loss.replaces);
         let rejoins =
             config.group.rejoin_with_empty_dir || has_consent && recovered.last_index == 0;
         let content = content(log, recovered, &housekeeping);

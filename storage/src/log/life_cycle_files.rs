@@ -4,13 +4,13 @@
 //!
 //! A directory that changes its cluster keeps the earlier id in its segments, and in the file
 //! `host` until the next start. So both are checked against the cluster only if
-//! [`Origin::has_changed_cluster`] is false. Snapshots pass between nodes, and get the new id.
+//! [`Creation::has_changed_cluster`] is false. Snapshots pass between nodes, and get the new id.
 
 use crate::error::{Doing, StorageError};
+use crate::files::creation::Creation;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::heal;
 use crate::files::identity::IdentityFile;
-use crate::files::origin::Origin;
 use crate::files::start_list::StartList;
 use crate::medium::Dir;
 use crate::membership::Membership;
@@ -19,17 +19,17 @@ use crate::snapshot::Snapshots;
 /// The files that say which group a directory belongs to, and why. Any thread may use them while
 /// the log is open.
 #[derive(Clone, Debug)]
-pub struct OriginFiles<D: Dir> {
+pub struct LifeCycleFiles<D: Dir> {
     pub(super) snapshots: Snapshots<D>,
 }
 
-impl<D: Dir> OriginFiles<D> {
+impl<D: Dir> LifeCycleFiles<D> {
     /// Reads how the directory began.
     ///
     /// # Errors
     /// The file `identity` cannot be read.
-    pub fn origin(&self) -> Result<Origin, StorageError> {
-        IdentityFile::read_origin(self.snapshots.dir().0, "")
+    pub fn creation(&self) -> Result<Creation, StorageError> {
+        IdentityFile::read_creation(self.snapshots.dir().0, "")
     }
 
     /// Makes this the directory of a node that waits to join a group of `cluster_id`. `list` stands
@@ -61,14 +61,14 @@ impl<D: Dir> OriginFiles<D> {
         gave_up_with: Option<u32>,
     ) -> Result<(), StorageError> {
         let (dir, sync) = self.snapshots.dir();
-        let ((mut file, _), mut origin) = (IdentityFile::read(dir)?, self.origin()?);
-        origin.has_changed_cluster |= file.identity.cluster_id != cluster_id;
-        origin.gave_up_with = gave_up_with;
+        let ((mut file, _), mut creation) = (IdentityFile::read(dir)?, self.creation()?);
+        creation.has_changed_cluster |= file.identity.cluster_id != cluster_id;
+        creation.gave_up_with = gave_up_with;
         if gave_up_with.is_some() {
-            origin.replaces |= heal::begin_giving_up(dir, file.identity.incarnation, sync)?;
+            creation.replaces |= heal::begin_giving_up(dir, file.identity.incarnation, sync)?;
         }
         (file.identity.cluster_id, file.founding) = (cluster_id, founding);
-        file.publish(dir, origin, sync)?;
+        file.publish(dir, creation, sync)?;
         self.snapshots.set_cluster(cluster_id);
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The origin records how a directory began, in 16 bytes of the file `identity`. `log/origin.rs`
-//! changes them.
+//! The creation record says how a directory began, in 16 bytes of the file `identity`.
+//! `log/life_cycle_files.rs` changes them.
 //!
 //! ```text
 //!  0         8      12      13      16
@@ -15,7 +15,7 @@ const REPLACES: u8 = 4;
 /// How a directory began. It is stored in the file `identity`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Origin {
+pub struct Creation {
     /// [`Options::created_us`](crate::Options::created_us); 0 in the directories of versions that
     /// did not record it.
     pub created_us: u64,
@@ -29,7 +29,7 @@ pub struct Origin {
     pub replaces: bool,
 }
 
-impl Origin {
+impl Creation {
     pub(crate) const LEN: usize = 16;
 
     pub(crate) fn at(created_us: u64) -> Self {
