@@ -11,7 +11,7 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group};
 use ringraft::NodeId;
 use storage::medium::probe::{Method, Probe};
 use storage::record::{self, Header};
-use storage::{Dir, Disk, Env, FlushBackend, FlushState, Log, Options};
+use storage::{Dir, Disk, Env, FlushBackend, FlushState, Log, Options, Proposer};
 
 fn directory() -> tempfile::TempDir {
     match std::env::var_os("BENCH_DATA") {
@@ -76,7 +76,7 @@ impl<D: Dir> Appender<D> {
                 index,
                 term: 1,
                 time_us: 0,
-                proposer: 1,
+                proposer: Proposer(1),
                 token: index,
                 kind: 1,
             };

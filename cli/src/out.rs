@@ -174,7 +174,7 @@ fn failed(error: io::Error) -> CliError {
 }
 
 /// Formats ids and incarnations for JSON, where readers that use doubles would round the numbers.
-pub(crate) fn hex(id: u64) -> String {
+pub(crate) fn hex(id: impl std::fmt::LowerHex) -> String {
     format!("{id:#x}")
 }
 
@@ -187,7 +187,7 @@ pub(crate) fn machine(machine: MachineFormat) -> Value {
 /// A membership, as JSON.
 pub(crate) fn membership(membership: &Membership) -> Value {
     json!({
-        "founding": hex(membership.founding),
+        "founding": hex(membership.history),
         "index": membership.index,
         "joint": membership.joint,
         "forced": membership.forced,

@@ -99,7 +99,7 @@ fn as_json(snapshot: &SnapshotReport) -> Value {
         "index": snapshot.id.index,
         "term": snapshot.id.term,
         "bytes": snapshot.id.bytes,
-        "digest": out::hex(snapshot.id.digest.into()),
+        "digest": out::hex(snapshot.id.digest),
         "time_us": meta.map(|meta| meta.time_us),
         "membership": meta.map(|meta| out::membership(&meta.membership)),
         "machine": meta.map(|meta| out::machine(meta.machine)),

@@ -15,7 +15,7 @@ use storage::journal::{Journal, JournalOptions, Journaled, replay};
 use storage::medium::{Dir, File};
 use storage::record::{self, Header};
 use storage::simulated::memory::{Fault, Loss};
-use storage::{FlushState, Log, Memory, Options, StorageError, Vote};
+use storage::{FlushState, Log, Memory, Options, Proposer, StorageError, Vote};
 
 use super::input::Input;
 use super::runs::{in_runs, record_border};
@@ -65,7 +65,7 @@ impl Model {
                 index,
                 term: self.term,
                 time_us: 0,
-                proposer: 0,
+                proposer: Proposer::NONE,
                 token: 0,
                 kind: record::KIND_COMMAND,
             };

@@ -4,7 +4,7 @@
 //! encoded as the same bytes.
 
 use ringraft::NodeId;
-use storage::{Member, Membership};
+use storage::{HistoryId, Incarnation, Member, Membership};
 
 pub(super) fn check(data: &[u8]) {
     if let Ok(membership) = Membership::decode(data) {
@@ -16,18 +16,18 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let founders = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     let founders: Vec<Member> = founders.collect();
     let mut changed = founders.clone();
-    changed[0].incarnation = 0xA1;
+    changed[0].incarnation = Incarnation(0xA1);
     changed[0].priority = Some(100);
     changed[1].outgoing = true;
     changed[2].voter = false;
     changed[2].learner = true;
     let mut later = founders.clone();
     later[1].later = vec![7];
-    let mut joint = Membership::new(0xF0, 17, changed).expect("valid");
+    let mut joint = Membership::new(HistoryId(0xF0), 17, changed).expect("valid");
     joint.joint = true;
     joint.forced = true;
-    let founded = Membership::new(0xF0, 0, founders).expect("valid");
-    let later = Membership::new(0xF0, 18, later).expect("valid");
+    let founded = Membership::new(HistoryId(0xF0), 0, founders).expect("valid");
+    let later = Membership::new(HistoryId(0xF0), 18, later).expect("valid");
     let all = [Membership::default(), founded, joint, later];
     all.iter().map(Membership::encode).collect()
 }

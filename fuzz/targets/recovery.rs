@@ -22,8 +22,8 @@ use storage::medium::{Dir, File};
 use storage::record::{self, Header, Records};
 use storage::simulated::memory::Loss;
 use storage::{
-    Log, MachineFormat, Member, Membership, Memory, Options, Recovered, SnapshotMeta,
-    SnapshotPayload, StorageError, Vote,
+    HistoryId, Log, MachineFormat, Member, Membership, Memory, Options, Proposer, Recovered,
+    SnapshotMeta, SnapshotPayload, StorageError, Vote,
 };
 
 use super::input::Input;
@@ -34,7 +34,7 @@ const CLUSTER: u64 = 0xC1;
 
 /// The members of a group of one.
 fn alone() -> Membership {
-    Membership::new(1, 0, vec![Member::voter(NodeId(2), "")]).expect("valid")
+    Membership::new(HistoryId(1), 0, vec![Member::voter(NodeId(2), "")]).expect("valid")
 }
 
 fn open(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
@@ -55,7 +55,7 @@ fn encode(batch: &mut Vec<u8>, index: u64, term: u64, len: usize) {
         index,
         term,
         time_us: term,
-        proposer: 2,
+        proposer: Proposer(2),
         token: index,
         kind: 1,
     };

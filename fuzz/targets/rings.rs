@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use ringbuf::{ManySender, Receiver, Sender, Take, Waker, ring, ring_many};
+use storage::Proposer;
 use storage::record::{self, Header, Records};
 
 use super::input::Input;
@@ -86,7 +87,7 @@ fn encode(first: u64, lens: &[usize]) -> Batch {
             index,
             term: 1,
             time_us: index,
-            proposer: 1,
+            proposer: Proposer(1),
             token: index,
             kind: 1,
         };

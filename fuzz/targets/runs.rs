@@ -1,8 +1,8 @@
 //! Runs of commands, for the targets that write or read records.
 
-use storage::Reader;
 use storage::entries::{EntryReader, EntryWriter, cut_before};
 use storage::record::{self, Header, KIND_COMMAND, RecordError};
+use storage::{Proposer, Reader};
 
 /// Encodes the entries of `records` as runs. The entries must have one term, time and proposer.
 pub(super) fn in_runs(records: &[u8]) -> Vec<u8> {
@@ -32,7 +32,7 @@ pub(super) fn check_run(count: u8, payload: &[u8]) {
         index: 1,
         term: 1,
         time_us: 0,
-        proposer: 0,
+        proposer: Proposer::NONE,
         token: 0,
         kind: KIND_COMMAND,
     };

@@ -17,6 +17,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use net::{Allowlist, Guard, Password};
+use storage::{HistoryId, Incarnation};
 
 use crate::node::Node;
 use crate::types::NodeId;
@@ -38,9 +39,10 @@ impl Node {
         let members = shared.report.members.get();
         let own = members.member(shared.identity.id);
         let directories = own.into_iter().chain(members.members());
-        let directory = directories.map(|it| it.incarnation).find(|it| *it != 0);
+        let directory = directories.map(|it| it.incarnation).find(|it| it.is_some());
         let group = shared.identity.group.into();
-        let words = [group, members.founding, directory.unwrap_or(0), 0].map(u64::to_le_bytes);
+        let words =
+            [group, members.history.0, directory.unwrap_or_default().0, 0].map(u64::to_le_bytes);
         let password = words.as_flattened().try_into().expect("four words");
         net::with_password(&shared.host.guard, Password(password))
     }
@@ -51,14 +53,16 @@ impl Node {
 fn is_of_member(password: Password, open: impl Fn(u32) -> Option<Node>) -> bool {
     let (words, _) = password.0.as_chunks();
     let [group, history, directory] = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));
+    let history = HistoryId(history);
+    let directory = Incarnation(directory);
     u32::try_from(group)
         .ok()
         .and_then(open)
         .is_some_and(|node| {
             let members = node.shared().report.members.get();
             let mut directories = members.members().iter().map(|it| it.incarnation);
-            members.founding >> 32 == history >> 32
-                && directory != 0
+            members.history.random_half() == history.random_half()
+                && directory.is_some()
                 && directories.any(|it| it == directory)
         })
 }

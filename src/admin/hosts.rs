@@ -153,15 +153,15 @@ impl Survey {
     /// A group has two histories if its members were reset on one node while the old members went
     /// on. The result is then the leader of the history that the first named host has.
     pub fn leader(&self, group: u32) -> Option<(u32, &GroupReport)> {
-        let founding = self.founding(group)?;
+        let history = self.history(group)?;
         let leaders = self.group(group).filter(|(_, report)| report.leads());
-        let leaders = leaders.filter(|(_, report)| report.founding == founding);
+        let leaders = leaders.filter(|(_, report)| report.founding == history);
         leaders.max_by_key(|(_, report)| report.term)
     }
 
     /// The history that the operator means: the history of the first asked host that has joined the
     /// group.
-    fn founding(&self, group: u32) -> Option<&str> {
+    fn history(&self, group: u32) -> Option<&str> {
         let reports = self
             .order
             .iter()

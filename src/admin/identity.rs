@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 
 use net::{ClusterUid, UsedUids};
+use storage::RandomHalf;
 
 use crate::admin::report::{GroupReport, HostReport};
 
@@ -58,7 +59,7 @@ pub(super) fn why_foreign(
         .values()
         .flat_map(|it| &it.groups)
         .filter_map(random_half);
-    let differs = |(group, number): &_| theirs.get(group).is_some_and(|it| it != number);
+    let differs = |(group, half): &_| theirs.get(group).is_some_and(|it| it != half);
     let ((group, _), _) = ours.find(differs)?;
     Some(format!(
         "node {node} there belongs to another cluster of this name, with a group {group} of its own"
@@ -67,7 +68,7 @@ pub(super) fn why_foreign(
 
 /// Returns a group's number and generation, and its random half. `None` until the voter records
 /// (entry 2) are committed, since the history's number may change until then.
-fn random_half(report: &GroupReport) -> Option<((u32, Option<u16>), u64)> {
+fn random_half(report: &GroupReport) -> Option<((u32, Option<u16>), RandomHalf)> {
     let history = report.history().filter(|_| report.committed >= 2)?;
-    Some(((report.group, report.generation), history >> 32))
+    Some(((report.group, report.generation), history.random_half()))
 }

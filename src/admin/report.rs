@@ -4,6 +4,7 @@
 //! name and the meaning of a field never change.
 
 use serde::{Deserialize, Serialize};
+use storage::HistoryId;
 
 use crate::admin::roster::Roster;
 use crate::feed::holds::LogHold;
@@ -316,9 +317,9 @@ impl GroupReport {
 
     /// The number of the group's history ([`Status::founding`]), if the host has joined the group.
     #[doc(hidden)]
-    pub fn history(&self) -> Option<u64> {
+    pub fn history(&self) -> Option<HistoryId> {
         let number = u64::from_str_radix(&self.founding, 16).ok();
-        number.filter(|it| *it != 0)
+        number.map(HistoryId).filter(|it| it.is_some())
     }
 
     /// The [stall](Unfit::is_stall) that the host reports, if this version knows it.

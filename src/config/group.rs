@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use storage::{Author, Membership, MembershipError};
+use storage::{Author, HistoryId, Membership, MembershipError};
 
 use crate::config::check::{address_problem, hash, is_same_address, refuse};
 use crate::error::StartError;
@@ -420,7 +420,7 @@ impl GroupConfig {
 
     fn membership(&self) -> Result<Membership, MembershipError> {
         let roles = self.members.iter().map(|one| (one.id, one.votes));
-        stored(&self.members, founding_number(roles), 0)
+        stored(&self.members, initial_history(roles), 0)
     }
 
     /// The members as a new directory records them. The configuration has to be checked.
@@ -432,7 +432,8 @@ impl GroupConfig {
     /// backup: members with another one, or none, are refused.
     pub(crate) fn membership_from_backup(&self, digest: u64) -> Membership {
         let mut membership = self.founding_membership();
-        membership.founding = hash(&format!("{:x} from {digest:x}", membership.founding)).max(1);
+        let text = format!("{:x} from {digest:x}", membership.history);
+        membership.history = HistoryId(hash(&text).max(1));
         membership
     }
 
@@ -459,7 +460,7 @@ impl GroupConfig {
 /// The form in which directories, snapshots and entries hold members.
 pub(crate) fn stored(
     members: &[Member],
-    founding: u64,
+    history: HistoryId,
     index: u64,
 ) -> Result<Membership, MembershipError> {
     let members = members.iter().map(|member| storage::Member {
@@ -468,7 +469,7 @@ pub(crate) fn stored(
         priority: member.priority,
         ..storage::Member::voter(member.id, &member.addr)
     });
-    Membership::new(founding, index, members.collect())
+    Membership::new(history, index, members.collect())
 }
 
 /// The most members of a group.
@@ -508,29 +509,30 @@ fn problem_of_member(member: &Member, earlier: &[Member]) -> Option<String> {
     ))
 }
 
-/// The number of a group that empty directories found with these ids, each with whether it votes.
-fn founding_number(roles: impl Iterator<Item = (NodeId, bool)>) -> u64 {
+/// The history id of a group that empty directories found with these ids, each with whether it
+/// votes.
+fn initial_history(roles: impl Iterator<Item = (NodeId, bool)>) -> HistoryId {
     let line = |(id, votes)| format!("{id}{}", if votes { "" } else { "?" });
     let mut lines: Vec<String> = roles.map(line).collect();
     lines.sort();
-    hash(&lines.join(","))
+    HistoryId(hash(&lines.join(",")))
 }
 
-/// The number that the first leader has drawn for these members, if they are as founded.
-pub(crate) fn drawn_number(members: &Membership) -> Option<u64> {
-    let founders = founding_number(members.members().iter().map(|one| (one.id, one.voter)));
-    let is_drawn = founders != members.founding && founders as u32 == members.founding as u32;
-    is_drawn.then_some(members.founding)
+/// The history id that the first leader has drawn for these members, if they are as founded.
+pub(crate) fn drawn_history(members: &Membership) -> Option<HistoryId> {
+    let founders = initial_history(members.members().iter().map(|one| (one.id, one.voter)));
+    let is_drawn = founders != members.history && founders.has_same_list(members.history);
+    is_drawn.then_some(members.history)
 }
 
 /// Whether the members are those with which their group began, and it began with a backup.
 pub(crate) fn is_restored(members: &Membership) -> bool {
     let is_as_founded = members.index == 0 || members.author() == Some(Author::Founders);
     // Releases up to f7023cfe left the roles out.
-    let has_number = |has_roles: bool| {
+    let has_list = |has_roles: bool| {
         let roles = members.members().iter();
-        let number = founding_number(roles.map(|one| (one.id, one.voter || !has_roles)));
-        number as u32 == members.founding as u32
+        let history = initial_history(roles.map(|one| (one.id, one.voter || !has_roles)));
+        history.has_same_list(members.history)
     };
-    is_as_founded && !members.members().is_empty() && !has_number(true) && !has_number(false)
+    is_as_founded && !members.members().is_empty() && !has_list(true) && !has_list(false)
 }

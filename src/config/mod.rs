@@ -287,17 +287,17 @@ mod tests {
 
     #[test]
     fn the_founding_list_has_a_number_that_does_not_depend_on_its_order() {
-        let founding = |config: &Config| config.group.founding_membership().founding;
+        let history = |config: &Config| config.group.founding_membership().history;
         let mut turned = three();
         turned.group.members.reverse();
-        assert_eq!(founding(&three()), founding(&turned));
+        assert_eq!(history(&three()), history(&turned));
         assert_eq!(three().unnamed_cluster_id(), turned.unnamed_cluster_id());
         // A node that rejoins with an empty directory may know the others under new addresses.
         turned.group.members[0].addr.push('1');
-        assert_eq!(founding(&three()), founding(&turned));
+        assert_eq!(history(&three()), history(&turned));
         assert_ne!(three().unnamed_cluster_id(), turned.unnamed_cluster_id());
         turned.group.members[0].id = NodeId(4);
-        assert_ne!(founding(&three()), founding(&turned));
+        assert_ne!(history(&three()), history(&turned));
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub fn reread(kind: u8, head: &[u8]) -> Option<Reread> {
             wire::digest::encode_outputs(message).as_ref().to_vec(),
         ),
         Frame::MemberMessage => (kind, Vec::new()),
-        Frame::Refused { limit } => (kind, wire::forward(0, limit).as_ref().to_vec()),
+        Frame::Refused { limit } => (kind, wire::refused(0, limit).as_ref().to_vec()),
     };
     Some(Reread { kind, head, text })
 }
@@ -199,7 +199,7 @@ pub fn message_heads() -> Vec<(u8, Vec<u8>)> {
         let kind = wire::encode(message, &mut head);
         (kind, head.as_ref().to_vec())
     });
-    let forward = wire::forward(term, 1).as_ref().to_vec();
+    let forward = wire::forward(term, storage::Proposer(1)).as_ref().to_vec();
     let proposals = [wire::FORWARD, wire::REFUSED].map(|kind| (kind, forward.clone()));
     let (first, last, bytes) = (7, 9, 8192);
     let records = [

@@ -172,7 +172,7 @@ impl Host {
     }
 
     /// Executes [`Command::RemoveReplica`](crate::admin::Command::RemoveReplica).
-    pub(super) fn remove_replica(&self, group: u32, founding: &str, members: Index) -> Answer {
+    pub(super) fn remove_replica(&self, group: u32, history: &str, members: Index) -> Answer {
         let (inner, replicas) = (&self.inner, &self.inner.replicas);
         replicas.run(group, || {
             if self.has_directory(group)? {
@@ -182,10 +182,10 @@ impl Host {
                     );
                     return Err(Answer::TryAgain { why });
                 };
-                check_has_left(&node.status(), founding, members)?;
+                check_has_left(&node.status(), history, members)?;
                 let _ = node.shutdown(); // One that has not ended is refused below.
                 // A leader may have added it again during the shutdown.
-                check_has_left(&node.status(), founding, members)?;
+                check_has_left(&node.status(), history, members)?;
                 inner.delete_group(group, Deletion::Replica).map_err(|error| {
                     let why = error.to_string();
                     match error {
@@ -209,12 +209,12 @@ impl Host {
 }
 
 /// Refuses unless the replica is dispensable, given that the committed members of entry `members`
-/// of the history `founding` do not have this node.
-fn check_has_left(own: &Status, founding: &str, members: Index) -> Result<(), Answer> {
+/// of `history` do not have this node.
+fn check_has_left(own: &Status, history: &str, members: Index) -> Result<(), Answer> {
     let is_listed = own.members.list.iter().any(|member| member.id == own.id);
     let why = if own.last == 0 {
         return Ok(());
-    } else if format!("{:x}", own.founding) != founding || own.excluded.is_some() {
+    } else if format!("{:x}", own.founding) != history || own.excluded.is_some() {
         "may have entries that the group lacks: it is excluded, or of another history"
     } else if is_listed && own.members.index >= members {
         "is a member"

@@ -5,6 +5,8 @@
 
 use std::fmt::Display;
 
+use storage::HistoryId;
+
 use crate::types::NodeId;
 
 /// How a node is run ([`Builder::deployment`](crate::Builder::deployment)).
@@ -88,7 +90,7 @@ pub(crate) fn other_address(id: NodeId) -> String {
 }
 
 /// Two nodes have histories that do not fit.
-pub(crate) fn other_history(theirs: u64, ours: u64) -> String {
+pub(crate) fn other_history(theirs: HistoryId, ours: HistoryId) -> String {
     format!(
         "the two nodes belong to different groups ({theirs:#x} and {ours:#x}). An empty one waits to be added. Otherwise one was \
          founded twice, restored or reset, or skips a command: check the lists, the volumes and the last repair. See {TWO_GROUPS}"
@@ -190,6 +192,8 @@ impl Deployment {
 
 #[cfg(test)]
 mod tests {
+    use storage::Incarnation;
+
     use super::*;
 
     #[test]
@@ -204,7 +208,7 @@ mod tests {
     #[test]
     fn each_text_is_short_and_names_a_section_of_the_manual() {
         let (peer, number) = ("node 12", u64::MAX);
-        let (ours, theirs) = (number, number);
+        let (ours, theirs) = (Incarnation(number), Incarnation(number));
         let refusal = crate::wire::presence::GroupRefusal::Incarnation { ours, theirs };
         let mut texts = vec![
             replaced(peer, false),
@@ -215,7 +219,7 @@ mod tests {
             new_directory(&refusal),
             restore_waits("4, 5"),
             founding_waits("4, 5"),
-            other_history(number, number),
+            other_history(HistoryId(number), HistoryId(number)),
             other_address(NodeId(12)),
             waiting_to_join(),
             open_seats("4, 5"),

@@ -133,6 +133,8 @@ fn fits(member: &Member, line: &Member) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use storage::{HistoryId, Incarnation};
+
     use super::*;
     use crate::types::NodeId;
 
@@ -148,7 +150,7 @@ pub(super) mod tests {
             }
         };
         let members = text.split_whitespace().map(member).collect();
-        Arc::new(Membership::new(0, index, members).unwrap())
+        Arc::new(Membership::new(HistoryId::NONE, index, members).unwrap())
     }
 
     /// A node that ran with the list `1 2 3`, and is started with `list`.
@@ -200,7 +202,11 @@ pub(super) mod tests {
     fn a_reset_of_the_members_renews_the_desired() {
         let mut desired = restarted_with("1 2 3");
         desired.follow(
-            Arc::new(members(0, "1").reduced_to(NodeId(1), 10, 9, 5).unwrap()),
+            Arc::new(
+                members(0, "1")
+                    .reduced_to(NodeId(1), Incarnation(10), HistoryId(9), 5)
+                    .unwrap(),
+            ),
             true,
         );
         assert!(desired.is_pending());

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use storage::{Member, Membership};
+use storage::{HistoryId, Member, Membership};
 
 use crate::life_cycle::members::seat_of;
 use crate::life_cycle::rules::{Relation, Seat};
@@ -68,7 +68,7 @@ impl Dialed {
         let listed = self.listed.iter();
         let listed = listed.map(|(id, address)| Member::voter(*id, address));
         // Both together may be more than a membership has room for.
-        let all = Membership::new(0, 0, members.chain(listed).collect());
+        let all = Membership::new(HistoryId::NONE, 0, members.chain(listed).collect());
         all.map_or_else(|_| self.members.clone(), Arc::new)
     }
 
@@ -110,7 +110,7 @@ mod tests {
     fn members(text: &str) -> Arc<Membership> {
         let member = |one: &str| Member::voter(NodeId(one[..1].parse().unwrap()), &one[2..]);
         let members = text.split_whitespace().map(member).collect();
-        Arc::new(Membership::new(7, 0, members).unwrap())
+        Arc::new(Membership::new(HistoryId(7), 0, members).unwrap())
     }
 
     fn dials(dialed: &Dialed) -> String {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
 
 use storage::lock::RwLock;
-use storage::{Author, Member, Membership, MembershipError, Recovered};
+use storage::{Author, Incarnation, Member, Membership, MembershipError, Recovered};
 
 use crate::config::group::is_restored;
 use crate::flow::links::writers::ConsensusWriter;
@@ -63,7 +63,7 @@ impl PublishedMembers {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Own {
     pub(crate) id: NodeId,
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
     /// The node did not found the group.
     pub(crate) has_joined: bool,
 }
@@ -93,7 +93,7 @@ impl Own {
 /// every voter that joined, so a voter without a named directory is a founder.
 pub(crate) fn seat_of(members: &Membership, id: NodeId) -> Seat {
     match members.member(id) {
-        Some(member) if member.incarnation != 0 => Seat::Held(member.incarnation),
+        Some(member) if member.incarnation.is_some() => Seat::Held(member.incarnation),
         Some(member) if member.voter || member.outgoing => match members.author() {
             Some(_) => Seat::Open,
             None => Seat::Founder,
@@ -145,7 +145,7 @@ pub(crate) struct MetNodes(Vec<MetNode>);
 #[repr(Rust, packed)] // A host keeps one for each group and peer.
 struct MetNode {
     id: NodeId,
-    incarnation: u64,
+    incarnation: Incarnation,
     is_up: bool,
 }
 
@@ -158,7 +158,7 @@ impl MetNode {
 
 impl MetNodes {
     /// `nodes`: ids and incarnations. All nodes start as down.
-    pub(crate) fn new(nodes: Vec<(NodeId, u64)>) -> Self {
+    pub(crate) fn new(nodes: Vec<(NodeId, Incarnation)>) -> Self {
         let mut met = Self(Vec::new());
         for (id, incarnation) in nodes {
             met.insert(id, incarnation);
@@ -167,7 +167,7 @@ impl MetNodes {
     }
 
     /// The directory of a node.
-    pub(crate) fn get(&self, id: NodeId) -> Option<u64> {
+    pub(crate) fn get(&self, id: NodeId) -> Option<Incarnation> {
         let found = self.0.iter().find(|node| node.id() == id);
         found.map(|node| node.incarnation)
     }
@@ -188,7 +188,7 @@ impl MetNodes {
     }
 
     /// Returns the node's previous directory.
-    pub(crate) fn insert(&mut self, id: NodeId, incarnation: u64) -> Option<u64> {
+    pub(crate) fn insert(&mut self, id: NodeId, incarnation: Incarnation) -> Option<Incarnation> {
         if let Some(node) = self.0.iter_mut().find(|node| node.id() == id) {
             let before = node.incarnation;
             node.incarnation = incarnation;
@@ -220,10 +220,12 @@ pub(crate) fn with_roles(
     let is_as_restored = is_restored(before);
     let members = ids.members().map(|id| {
         let versions = || known().filter(move |member| member.id == id);
-        let named = versions().map(|one| one.incarnation).find(|one| *one != 0);
+        let named = versions()
+            .map(|one| one.incarnation)
+            .find(|one| one.is_some());
         let incarnation = named.or_else(|| met.get(id).filter(|_| ids.is_voter(id)));
         let mut member = Member {
-            incarnation: incarnation.unwrap_or(0),
+            incarnation: incarnation.unwrap_or(Incarnation::NONE),
             voter: ids.voters.contains(&id),
             outgoing: ids.outgoing.contains(&id),
             learner: ids.learners.contains(&id),
@@ -241,34 +243,45 @@ pub(crate) fn with_roles(
         member.set_author(author);
         member
     });
-    let mut membership = Membership::new(before.founding, index, members.collect())?;
+    let mut membership = Membership::new(before.history, index, members.collect())?;
     membership.joint = ids.is_joint();
     Ok(membership)
 }
 
 #[cfg(test)]
 mod tests {
+    use storage::HistoryId;
+
     use super::*;
 
     #[test]
     fn a_joint_membership_keeps_the_addresses_of_both_sides() {
         let voter = |id: u32| Member::voter(NodeId(id), format!("n{id}:1"));
-        let before = Membership::new(7, 3, vec![voter(1), voter(2)]).expect("two members");
+        let before =
+            Membership::new(HistoryId(7), 3, vec![voter(1), voter(2)]).expect("two members");
         let mut moved = Member::voter(NodeId(2), "elsewhere:1");
         moved.priority = Some(7);
-        let target = Membership::new(0, 3, vec![moved, voter(4)]).expect("two members");
+        let target =
+            Membership::new(HistoryId::NONE, 3, vec![moved, voter(4)]).expect("two members");
         let ids = raft::Membership {
             voters: [2, 4].map(NodeId).into(),
             outgoing: [1, 2].map(NodeId).into(),
             learners: [1].map(NodeId).into(),
             priorities: vec![(NodeId(2), 7)],
         };
-        let met = MetNodes::new(vec![(NodeId(2), 20), (NodeId(4), 40), (NodeId(5), 50)]);
+        let met = MetNodes::new(vec![
+            (NodeId(2), Incarnation(20)),
+            (NodeId(4), Incarnation(40)),
+            (NodeId(5), Incarnation(50)),
+        ]);
         let joint = with_roles(&ids, 9, (&target, &before), &met, None).expect("they fit");
         assert_eq!(ids_of(&joint), ids);
-        let directories: Vec<u64> = joint.members().iter().map(|m| m.incarnation).collect();
+        let directories: Vec<u64> = joint.members().iter().map(|m| m.incarnation.0).collect();
         assert_eq!(directories, [0, 20, 40], "this node has not met 1");
-        assert_eq!((joint.founding, joint.index, joint.joint), (7, 9, true));
+        assert_eq!(
+            (joint.history, joint.index, joint.joint),
+            (HistoryId(7), 9, true)
+        );
         let addresses: Vec<&str> = joint.members().iter().map(|m| m.address.as_str()).collect();
         assert_eq!(addresses, ["n1:1", "elsewhere:1", "n4:1"]);
     }
@@ -280,7 +293,11 @@ mod tests {
             learner: true,
             ..Member::voter(NodeId(3), "n3:1")
         };
-        let first = Membership::new(7, 3, vec![Member::voter(NodeId(1), "n1:1"), learner]);
+        let first = Membership::new(
+            HistoryId(7),
+            3,
+            vec![Member::voter(NodeId(1), "n1:1"), learner],
+        );
         let first = first.expect("two members");
         let with = |voters: &[u32], learners: &[u32], before: &Membership, met| {
             let ids = raft::Membership {
@@ -289,10 +306,13 @@ mod tests {
                 learners: learners.iter().copied().map(NodeId).collect(),
                 ..raft::Membership::default()
             };
-            let met = MetNodes::new(vec![(NodeId(1), 10), (NodeId(3), met)]);
+            let met = MetNodes::new(vec![
+                (NodeId(1), Incarnation(10)),
+                (NodeId(3), Incarnation(met)),
+            ]);
             with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
-        let incarnation_of_3 = |membership: &Membership| membership.members()[1].incarnation;
+        let incarnation_of_3 = |membership: &Membership| membership.members()[1].incarnation.0;
         // Its predecessor has the directory 30.
         let learns = with(&[1], &[3], &first, 30);
         assert_eq!(incarnation_of_3(&learns), 0);
@@ -308,7 +328,11 @@ mod tests {
         let mut returning = Member::voter(NodeId(3), "n3:1");
         (returning.voter, returning.learner) = (false, true);
         returning.set_returning_voter(true);
-        let first = Membership::new(7, 3, vec![Member::voter(NodeId(1), "n1:1"), returning]);
+        let first = Membership::new(
+            HistoryId(7),
+            3,
+            vec![Member::voter(NodeId(1), "n1:1"), returning],
+        );
         let with = |[voters, outgoing, learners]: [&[u32]; 3], before: &Membership| {
             let ids = raft::Membership {
                 voters: voters.iter().copied().map(NodeId).collect(),
@@ -316,7 +340,10 @@ mod tests {
                 learners: learners.iter().copied().map(NodeId).collect(),
                 ..raft::Membership::default()
             };
-            let met = MetNodes::new(vec![(NodeId(1), 10), (NodeId(3), 30)]);
+            let met = MetNodes::new(vec![
+                (NodeId(1), Incarnation(10)),
+                (NodeId(3), Incarnation(30)),
+            ]);
             with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
         let joint = with([&[1, 3], &[1], &[]], &first.expect("two members"));
@@ -328,7 +355,7 @@ mod tests {
     #[test]
     fn a_member_with_another_directory_is_another_node() {
         let member = |incarnation, voter| Member {
-            incarnation,
+            incarnation: Incarnation(incarnation),
             voter,
             learner: !voter,
             ..Member::voter(NodeId(3), "n3:1")
@@ -342,10 +369,10 @@ mod tests {
             (0, true, 31, true, false),
             (0, false, 31, true, true),
         ] {
-            let membership = Membership::new(7, 3, vec![member(written, votes)]);
+            let membership = Membership::new(HistoryId(7), 3, vec![member(written, votes)]);
             let own = Own {
                 id: NodeId(3),
-                incarnation,
+                incarnation: Incarnation(incarnation),
                 has_joined,
             };
             let ids = own.ids_of(&membership.expect("one member"));

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
-use storage::Membership;
+use storage::{HistoryId, Membership};
 
 use crate::flow::links::writers::{ConsensusWriter, NetworkWriter};
 use crate::types::{Member, NodeId};
@@ -87,7 +87,7 @@ pub(crate) struct PublishedLifeCycle {
     /// consensus → all.
     flags: AtomicU16,
     /// network → all: the number of the history; 0 until the node has joined.
-    number: AtomicU64,
+    history: AtomicU64,
     /// consensus → network: a list that replaces the start list.
     new_list: Sparse<Option<Arc<Membership>>>,
     /// network → consensus: the latest member status of each connected peer.
@@ -101,10 +101,10 @@ pub(crate) struct PublishedLifeCycle {
 }
 
 impl PublishedLifeCycle {
-    pub(crate) fn new(flags: MemberFlags, number: u64) -> Self {
+    pub(crate) fn new(flags: MemberFlags, history: HistoryId) -> Self {
         Self {
             flags: AtomicU16::new(flags.bits()),
-            number: AtomicU64::new(number),
+            history: AtomicU64::new(history.0),
             ..Self::default()
         }
     }
@@ -125,12 +125,12 @@ impl PublishedLifeCycle {
         self.flags.swap(bits, Ordering::AcqRel) != bits
     }
 
-    pub(crate) fn number(&self) -> u64 {
-        self.number.load(Ordering::Acquire)
+    pub(crate) fn history(&self) -> HistoryId {
+        HistoryId(self.history.load(Ordering::Acquire))
     }
 
-    pub(crate) fn set_number(&self, _: &NetworkWriter, number: u64) {
-        self.number.store(number, Ordering::Release);
+    pub(crate) fn set_history(&self, _: &NetworkWriter, history: HistoryId) {
+        self.history.store(history.0, Ordering::Release);
     }
 
     pub(crate) fn set_new_list(&self, _: &ConsensusWriter, list: Arc<Membership>) {

@@ -29,7 +29,7 @@
 
 use std::sync::Arc;
 
-use storage::{Author, Member, Membership};
+use storage::{Author, HistoryId, Member, Membership};
 
 use crate::life_cycle::desired::is_as_listed;
 use crate::life_cycle::members::seat_of;
@@ -44,7 +44,7 @@ pub(crate) const FOLLOWS_LIST: &str = "a majority of the voters has a new list";
 pub(crate) struct Group<'a> {
     pub(crate) members: &'a Membership,
     /// The number of the history. After a skipped command it is not that of the members.
-    pub(crate) number: u64,
+    pub(crate) history: HistoryId,
     /// The member statuses known so far, including this node's.
     pub(crate) statuses: &'a [(NodeId, Arc<MemberStatus>)],
     /// Whether a node is connected, and counts.
@@ -100,8 +100,8 @@ impl Group<'_> {
         let is_other = |theirs: &MemberStatus| {
             // One with a leader is of a group that has begun with the same backup.
             !theirs.has_leader
-                && theirs.history.number == self.number
-                && ![0, theirs.incarnation].contains(&member.incarnation)
+                && theirs.history.id == self.history
+                && !member.incarnation.allows(theirs.incarnation)
         };
         self.has_lost_directory(member) || self.member_status(member.id).is_some_and(is_other)
     }
@@ -116,8 +116,7 @@ impl Group<'_> {
             Seat::Founder => !(self.is_up)(member.id),
             Seat::None | Seat::Open => false,
         };
-        let number = theirs.history.number;
-        is_lost && [0, self.number].contains(&number)
+        is_lost && [HistoryId::NONE, self.history].contains(&theirs.history.id)
     }
 
     /// The node that takes the member's place. One at another address may be a second machine with
@@ -135,7 +134,7 @@ impl Group<'_> {
         // No leader has named the lost directory of this founder.
         let is_founder =
             member.is_returning_voter() || seat_of(self.members, member.id) == Seat::Founder;
-        let is_unnamed = is_founder && member.incarnation == 0 && theirs.has_joined;
+        let is_unnamed = is_founder && member.incarnation.is_none() && theirs.has_joined;
         let is_new = is_unnamed || self.has_lost_directory(member);
         (theirs.replaces && is_in_place && is_new).then_some(theirs)
     }
@@ -239,7 +238,7 @@ impl Group<'_> {
     pub(crate) fn has_moved(&self, member: &Member) -> bool {
         let is_elsewhere = |theirs: &MemberStatus| {
             theirs.incarnation == member.incarnation
-                && theirs.history.number == self.number
+                && theirs.history.id == self.history
                 && theirs.own_address != address_number(&member.address)
         };
         !(self.is_up)(member.id) && self.member_status(member.id).is_some_and(is_elsewhere)
@@ -343,6 +342,8 @@ fn reserve_of(members: &[Member]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use storage::Incarnation;
+
     use super::*;
     use crate::life_cycle::desired::tests::members;
 
@@ -351,7 +352,7 @@ mod tests {
         let list = members(0, list);
         let address = list.member(NodeId(id)).unwrap().address.clone();
         let member_status = MemberStatus {
-            incarnation: id.into(),
+            incarnation: Incarnation(id.into()),
             replaces: true,
             is_pending,
             own_address: address_number(&address),
@@ -365,7 +366,7 @@ mod tests {
     /// The member status of a node with a new directory.
     fn empty(id: u32, list: &str) -> (NodeId, Arc<MemberStatus>) {
         let member_status = MemberStatus {
-            incarnation: 10 * u64::from(id),
+            incarnation: Incarnation(10 * u64::from(id)),
             has_joined: true,
             ..(*node(id, list, false).1).clone()
         };
@@ -394,7 +395,7 @@ mod tests {
         let is_up = |id| statuses.iter().any(|node| node.0 == id);
         let group = Group {
             members,
-            number: 0,
+            history: HistoryId::NONE,
             statuses,
             has_waited: &|theirs| theirs.since_us == 0,
             is_up: &is_up,
@@ -412,10 +413,10 @@ mod tests {
     fn seated(author: Author, text: &str) -> Arc<Membership> {
         let mut all = members(0, text).members().to_vec();
         for member in &mut all {
-            member.incarnation = member.id.to_u64();
+            member.incarnation = Incarnation(member.id.to_u64());
             member.set_author(Some(author));
         }
-        Arc::new(Membership::new(0, 1, all).unwrap())
+        Arc::new(Membership::new(HistoryId::NONE, 1, all).unwrap())
     }
 
     fn steps_of(
@@ -446,7 +447,7 @@ mod tests {
                     member.incarnation = current.member(member.id).unwrap().incarnation;
                 }
             }
-            current = Arc::new(Membership::new(0, 1, next).unwrap());
+            current = Arc::new(Membership::new(HistoryId::NONE, 1, next).unwrap());
             let show = |one: &Member| {
                 let is_moved = one.address != format!("n{}", one.id);
                 let at = is_moved.then(|| format!("@{}", one.address));
@@ -498,9 +499,10 @@ mod tests {
     fn a_returning_voter_is_awaited_although_a_list_has_a_wrong_line() {
         let mut current = members(0, "1 2 3").members().to_vec();
         let returning = &mut current[2];
-        (returning.voter, returning.learner, returning.incarnation) = (false, true, 30);
+        (returning.voter, returning.learner, returning.incarnation) =
+            (false, true, Incarnation(30));
         returning.set_returning_voter(true);
-        let current = Membership::new(0, 1, current).unwrap();
+        let current = Membership::new(HistoryId::NONE, 1, current).unwrap();
         let wrong = "1 2 3@x";
         let statuses = [
             node(1, wrong, true),
@@ -550,7 +552,7 @@ mod tests {
         ];
         let group = Group {
             members: &old,
-            number: 0,
+            history: HistoryId::NONE,
             has_waited: &|_| true,
             statuses: &statuses,
             is_up: &|id| id != NodeId(4),
@@ -615,10 +617,15 @@ mod tests {
         assert_eq!(steps("1 2 3", &nodes), ["1 2 3?", "1 2 3?", "1 2 3"]);
         // An administrator has demoted it, or removed it. Its list does not undo that.
         let mut demoted = members(0, "1 2 3?").members().to_vec();
-        demoted[2].incarnation = 3;
-        let named = step(&Membership::new(0, 0, demoted).unwrap(), &nodes, 0);
-        let is_named =
-            |one: &Member| one.incarnation == 30 && one.learner && !one.is_returning_voter();
+        demoted[2].incarnation = Incarnation(3);
+        let named = step(
+            &Membership::new(HistoryId::NONE, 0, demoted).unwrap(),
+            &nodes,
+            0,
+        );
+        let is_named = |one: &Member| {
+            one.incarnation == Incarnation(30) && one.learner && !one.is_returning_voter()
+        };
         assert!(
             matches!(&named, Step::Change(next, _) if is_named(&next[2])),
             "{named:?}"

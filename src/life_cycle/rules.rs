@@ -8,15 +8,16 @@
 //! out the results. `tests/model` includes this very file, so it uses nothing else of the crate.
 //! `docs/life-cycle-rules.md` has the rules and their reasons.
 
+use storage::{HistoryId, Incarnation};
+
 /// Identifies a history.
 ///
 /// The low half of the number stands for the ids and roles of the founders. The first leader draws
 /// the high half, and writes it to the log with the seats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[repr(Rust, packed)] // A host keeps one for each group and peer.
 pub(crate) struct History {
     /// 0: the node waits to join a group.
-    pub(crate) number: u64,
+    pub(crate) id: HistoryId,
     /// The node is a founder without commands, and does not know that the seats are committed. Only
     /// the low half counts.
     pub(crate) is_tentative: bool,
@@ -25,25 +26,20 @@ pub(crate) struct History {
 impl History {
     /// Whether two nodes may be of one history. Otherwise they exchange no entry, snapshot or vote.
     pub(crate) fn fits(self, other: Self) -> bool {
-        if self.number == 0 || other.number == 0 {
+        if self.id.is_none() || other.id.is_none() {
             true
         } else if self.is_tentative || other.is_tentative {
-            self.number as u32 == other.number as u32
+            self.id.has_same_list(other.id)
         } else {
-            self.number == other.number
+            self.id == other.id
         }
     }
 
     /// Whether a node takes entries from a leader that fits. A tentative leader may be about to
     /// begin another history, and its entries would replace the commands. One whose log has the
     /// number that this node's history has `drawn` only lacks the news of its commit.
-    pub(crate) fn may_follow(has_commands: bool, drawn: Option<u64>, leader: Self) -> bool {
-        !has_commands || !leader.is_tentative || drawn == Some(leader.number)
-    }
-
-    /// The number of a new history whose founders have this one.
-    pub(crate) fn drawn(founders: u64, random: u64) -> u64 {
-        founders ^ (random.max(1) % u64::from(u32::MAX) + 1) << 32
+    pub(crate) fn may_follow(has_commands: bool, drawn: Option<HistoryId>, leader: Self) -> bool {
+        !has_commands || !leader.is_tentative || drawn == Some(leader.id)
     }
 }
 
@@ -64,12 +60,12 @@ pub(crate) enum Ancestry {
 impl Ancestry {
     /// Compares two *lineages*: a history's number without skipped commands, and then those of its
     /// ancestors.
-    pub(crate) fn of(own: &[u64], other: &[u64]) -> Self {
+    pub(crate) fn of(own: &[HistoryId], other: &[HistoryId]) -> Self {
         match (own, other) {
             ([ours, ..], [theirs, ..]) if ours == theirs => Self::Same,
             ([ours, ..], _) if other.contains(ours) => Self::Descendant,
             (_, [theirs, ..]) if own.contains(theirs) => Self::Ancestor,
-            _ if own.iter().any(|number| other.contains(number)) => Self::Sibling,
+            _ if own.iter().any(|history| other.contains(history)) => Self::Sibling,
             _ => Self::None,
         }
     }
@@ -85,12 +81,12 @@ pub(crate) enum Seat {
     /// The node is a founding voter, and was absent when the seats were written.
     Open,
     /// The directory with this incarnation holds it.
-    Held(u64),
+    Held(Incarnation),
 }
 
 impl Seat {
     /// Whether the member is the node with this directory. Only such a node campaigns.
-    pub(crate) fn is_of(self, incarnation: u64, has_joined: bool) -> bool {
+    pub(crate) fn is_of(self, incarnation: Incarnation, has_joined: bool) -> bool {
         match self {
             Self::None => true,
             Self::Founder => !has_joined,
@@ -109,7 +105,7 @@ impl Seat {
 /// A peer's directory, as the peer announces it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Directory {
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
     pub(crate) history: History,
     /// The peer's operator has declared its earlier directory lost.
     pub(crate) replaces: bool,
@@ -145,7 +141,7 @@ impl Place {
 pub(crate) struct Known {
     pub(crate) seat: Seat,
     /// The directory with which the peer has connected before; 0 if it has not.
-    pub(crate) met: u64,
+    pub(crate) met: Incarnation,
     /// The node has members. One that waits to join has none.
     pub(crate) has_members: bool,
     /// The group began with a backup, and has the members of then.
@@ -171,23 +167,23 @@ pub(crate) enum Admission {
     /// it [has moved](Place::has_moved).
     Elsewhere,
     /// The node expects the directory `known`.
-    Refused { known: u64 },
+    Refused { known: Incarnation },
 }
 
 /// Decides about a peer whose history fits.
 pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
-    let is_as_met = [0, peer.incarnation].contains(&known.met);
+    let is_as_met = known.met.allows(peer.incarnation);
     let (is_admitted, expected) = match known.seat {
-        Seat::Open => (true, 0),
+        Seat::Open => (true, Incarnation::NONE),
         Seat::Held(holder) => (
             holder == peer.incarnation || replaces_partner(known, peer),
             holder,
         ),
         // Empty directories elect a restored node, but never one of themselves.
-        Seat::Founder if peer.has_joined => (known.is_restored, 0),
+        Seat::Founder if peer.has_joined => (known.is_restored, Incarnation::NONE),
         Seat::Founder | Seat::None => (is_as_met || peer.has_joined || peer.replaces, known.met),
     };
-    let was_added = peer.has_joined && peer.history.number != 0;
+    let was_added = peer.has_joined && peer.history.id.is_some();
     if !is_admitted && !was_added && known.has_members {
         Admission::Refused { known: expected }
     } else if !is_in_place(known, peer) {
@@ -415,7 +411,7 @@ mod tests {
     fn serving(number: u64, relation: Relation) -> Side {
         Side {
             history: History {
-                number,
+                id: HistoryId(number),
                 is_tentative: false,
             },
             relation,
@@ -574,11 +570,13 @@ mod tests {
 
     #[test]
     fn an_abandoned_volume_with_more_resets_is_no_descendant() {
-        assert_eq!(Ancestry::of(&[2, 1], &[4, 3, 1]), Ancestry::Sibling);
-        assert_eq!(Ancestry::of(&[1], &[4, 3, 1]), Ancestry::Descendant);
-        assert_eq!(Ancestry::of(&[4, 3, 1], &[3, 1]), Ancestry::Ancestor);
-        assert_eq!(Ancestry::of(&[2, 1], &[2]), Ancestry::Same);
-        assert_eq!(Ancestry::of(&[2, 1], &[5]), Ancestry::None);
+        let lineage = |ids: &[u64]| Vec::from_iter(ids.iter().copied().map(HistoryId));
+        let ancestry = |own: &[u64], other: &[u64]| Ancestry::of(&lineage(own), &lineage(other));
+        assert_eq!(ancestry(&[2, 1], &[4, 3, 1]), Ancestry::Sibling);
+        assert_eq!(ancestry(&[1], &[4, 3, 1]), Ancestry::Descendant);
+        assert_eq!(ancestry(&[4, 3, 1], &[3, 1]), Ancestry::Ancestor);
+        assert_eq!(ancestry(&[2, 1], &[2]), Ancestry::Same);
+        assert_eq!(ancestry(&[2, 1], &[5]), Ancestry::None);
     }
 
     #[test]
@@ -586,7 +584,7 @@ mod tests {
         for seat in [Seat::None, Seat::Founder, Seat::Open] {
             let known = Known {
                 seat,
-                met: 7,
+                met: Incarnation(7),
                 has_members: true,
                 is_restored: false,
                 is_pair: false,
@@ -594,7 +592,7 @@ mod tests {
                 is_moving: false,
             };
             let at = |address, seat| Directory {
-                incarnation: 7,
+                incarnation: Incarnation(7),
                 place: Place { address, seat },
                 ..Directory::default()
             };
@@ -607,7 +605,7 @@ mod tests {
     fn a_former_voter_that_has_moved_is_a_learner_only_at_its_recorded_address() {
         let known = Known {
             seat: Seat::None,
-            met: 7,
+            met: Incarnation(7),
             has_members: true,
             is_restored: false,
             is_pair: false,
@@ -615,7 +613,7 @@ mod tests {
             is_moving: false,
         };
         let at = |address| Directory {
-            incarnation: 7,
+            incarnation: Incarnation(7),
             place: Place { address, seat: 0 },
             ..Directory::default()
         };
@@ -646,8 +644,8 @@ mod tests {
             ("left behind", Some(new), true, true, (old, old), false),
         ] {
             let known = Known {
-                seat: Seat::Held(7),
-                met: 7,
+                seat: Seat::Held(Incarnation(7)),
+                met: Incarnation(7),
                 has_members: true,
                 is_restored: false,
                 is_pair,
@@ -655,7 +653,7 @@ mod tests {
                 is_moving,
             };
             let peer = Directory {
-                incarnation: 7,
+                incarnation: Incarnation(7),
                 place: Place {
                     address,
                     seat: own_seat,

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use ringbuf::Notify;
 use ringraft_session::wire;
+use storage::HistoryId;
 
 use crate::config::Config;
 use crate::config::group::{problem_of_members, stored};
@@ -294,7 +295,7 @@ impl Node {
         if let Some(problem) = problem_of_members(members) {
             return Err(ChangeError::Invalid(problem));
         }
-        let target = stored(members, 0, expected);
+        let target = stored(members, HistoryId::NONE, expected);
         let target = target.map_err(|error| ChangeError::Invalid(error.to_string()))?;
         let caller = Caller::default();
         let token = self.submit(Control::Members.into(), caller, &target.encode())?;
@@ -319,7 +320,8 @@ impl Node {
         if let Some(problem) = problem_of_members(list).or_else(lacks_own) {
             return Err(ChangeError::Invalid(problem));
         }
-        let list = stored(list, 0, 0).map_err(|error| ChangeError::Invalid(error.to_string()))?;
+        let list = stored(list, HistoryId::NONE, 0)
+            .map_err(|error| ChangeError::Invalid(error.to_string()))?;
         let token = self.submit(Control::List.into(), Caller::default(), &list.encode())?;
         Ok(self.pending(token))
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use net::{Allowlist, ClusterUid, Lane, Net, OwnUid, SendError};
 use ringbuf::Waker;
-use storage::{Env, Membership};
+use storage::{Env, HistoryId, Membership, RandomHalf};
 
 use crate::error::Fault;
 use crate::flow::consensus::Consensus;
@@ -120,7 +120,7 @@ impl Connections {
 
     /// From now on strangers stay out. Of those that the host has admitted before, only the ones
     /// stay that have announced this history of the group first, as its leader has.
-    fn claim(&mut self, group: u32, history: u64) {
+    fn claim(&mut self, group: u32, history: HistoryId) {
         if self.unopened.take().is_some() {
             self.net.allowlist().set_unclaimed(false);
             let multiplexer = &self.multiplexer;
@@ -130,8 +130,8 @@ impl Connections {
     }
 
     /// Call it before a peer is told the number of a group's history.
-    fn claim_if_joined(&mut self, group: u32, history: u64) {
-        if history != 0 {
+    fn claim_if_joined(&mut self, group: u32, history: HistoryId) {
+        if history.is_some() {
             self.claim(group, history);
         }
     }
@@ -157,7 +157,7 @@ impl Connections {
             let is_shared = |group| {
                 let own = OpenGroups::with(groups, group, |it| it.announcement().history);
                 own.is_some_and(|it| {
-                    !it.is_tentative && self.multiplexer.has_announced(peer, group, it.number)
+                    !it.is_tentative && self.multiplexer.has_announced(peer, group, it.id)
                 })
             };
             if open.into_iter().any(is_shared) {
@@ -243,28 +243,28 @@ impl Link for Connections {
         // A member that has missed the addition of this node admits it by this.
         for member in members.members() {
             if let Seat::Held(incarnation) = seat_of(&members, member.id) {
-                self.net.set_password(member.id, incarnation);
+                self.net.set_password(member.id, incarnation.0);
             }
         }
     }
 
     /// Takes the uid that the group gives, if the group is lower than the anchor so far.
-    fn set_random_half(&mut self, group: u32, random_half: u32) {
+    fn set_random_half(&mut self, group: u32, random_half: RandomHalf) {
         if let Some(own) = &self.uid
             && own.get().anchor().is_none_or(|anchor| group < anchor)
         {
-            own.join(ClusterUid::new(group, random_half));
+            own.join(ClusterUid::new(group, random_half.0));
         }
     }
 
     fn amend(&mut self, announcement: Announcement) {
-        self.claim_if_joined(announcement.group, announcement.history.number);
+        self.claim_if_joined(announcement.group, announcement.history.id);
         self.multiplexer.amend(announcement);
         self.announce();
     }
 
     fn reannounce(&mut self, announcement: Announcement) {
-        self.claim_if_joined(announcement.group, announcement.history.number);
+        self.claim_if_joined(announcement.group, announcement.history.id);
         self.multiplexer.reopen(announcement);
         self.announce();
     }
@@ -297,8 +297,8 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
     fn opened(&mut self, agent: &mut A) {
         let network = agent.network();
         let (announcement, members) = (network.announcement(), network.members());
-        if announcement.history.number != 0 || !members.members().is_empty() {
-            self.claim(announcement.group, 0);
+        if announcement.history.id.is_some() || !members.members().is_empty() {
+            self.claim(announcement.group, HistoryId::NONE);
         } else if let Some(unopened) = &mut self.unopened {
             unopened.remove(&announcement.group);
             self.net.allowlist().set_unclaimed(unopened.is_empty());

@@ -58,7 +58,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Instant;
 
-    use storage::{FlushBackend, FlushState, Log, Options};
+    use storage::{FlushBackend, FlushState, Log, Options, Proposer};
 
     use super::*;
     use crate::entry::KIND_COMMAND;
@@ -76,7 +76,7 @@ mod tests {
         let opened = Log::open(env.disk(dir.path().join("log")), options, 1, 1, NodeId(1));
         let (mut log, _) = opened.expect("a new log");
         // The flush of this entry takes milliseconds.
-        let mut writer = storage::entries::EntryWriter::new(1, 1, 1, 1);
+        let mut writer = storage::entries::EntryWriter::new(1, 1, 1, Proposer(1));
         let mut records = Vec::new();
         writer.push(&mut records, KIND_COMMAND, 0, &vec![1; 512 << 10]);
         writer.finish(&mut records);

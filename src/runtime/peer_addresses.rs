@@ -54,13 +54,15 @@ impl PeerAddresses {
 
 #[cfg(test)]
 mod tests {
+    use storage::HistoryId;
+
     use super::*;
 
     #[test]
     fn a_node_has_the_address_of_its_highest_group_until_its_last_one_closes() {
         let mut peers = PeerAddresses::default();
         for (group, address) in [(3, "x:1"), (3, "b:1"), (1, "a:1"), (2, "a:1")] {
-            let members = Membership::new(1, 0, vec![Member::voter(NodeId(7), address)]);
+            let members = Membership::new(HistoryId(1), 0, vec![Member::voter(NodeId(7), address)]);
             peers.set(group, Arc::new(members.expect("valid")));
         }
         for (address, closed) in [("b:1", 3), ("a:1", 1), ("a:1", 2)] {

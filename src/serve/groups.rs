@@ -69,7 +69,7 @@ impl Group {
             cluster: shared.network.cluster(),
             generation: shared.network.generation(),
             uid: self.uid.get().0,
-            random_half: shared.network.random_half(),
+            random_half: shared.network.random_half().0,
             ..self.status
         };
         self.renewed_us = now_us;
@@ -133,7 +133,7 @@ impl Groups {
                 has_sessions,
                 generation: shared.network.generation(),
                 uid: self.uid.get().0,
-                random_half: shared.network.random_half(),
+                random_half: shared.network.random_half().0,
             },
             uid: self.uid.clone(),
             streams: BTreeSet::new(),

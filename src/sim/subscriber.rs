@@ -2,6 +2,7 @@
 //! that it has to get.
 
 use ringraft_session::Position;
+use storage::Proposer;
 
 use crate::feed::subscription::Subscription;
 use crate::feed::subscription::batch::{FeedEvent, FeedItem};
@@ -15,8 +16,8 @@ pub(crate) struct MovingSubscriber {
     /// The entry of the next item, and the number of that entry's items before it. Counted without
     /// the position.
     pub(crate) next: (Index, usize),
-    /// The current subscription, with the proposer of the process that serves it.
-    pub(crate) subscription: Option<(u64, Subscription)>,
+    /// The current subscription, with the process that serves it.
+    pub(crate) subscription: Option<(Proposer, Subscription)>,
     /// The subscriber has received an item since it began with a bare index.
     pub(crate) has_items: bool,
     /// The received items are of an earlier history. The present one begins with the members of

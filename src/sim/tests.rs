@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use net::SendError;
-use storage::Memory;
 use storage::simulated::memory::Fault;
+use storage::{Incarnation, Memory};
 
 use super::*;
 use crate::flow::append::Wait;
@@ -446,8 +446,11 @@ fn no_refusal_excludes_a_node_with_a_seat() {
         let process = world.nodes[on(0)].running_mut();
         let network = &mut process.stages.network;
         let own = network.announcement().incarnation;
-        let theirs = if is_own { own } else { own + 1 };
-        let refusal = GroupRefusal::Incarnation { ours: 5, theirs };
+        let theirs = if is_own { own } else { Incarnation(own.0 + 1) };
+        let refusal = GroupRefusal::Incarnation {
+            ours: Incarnation(5),
+            theirs,
+        };
         network.on(LinkEvent::Group(GroupEvent::Refused {
             peer: NodeId(by),
             by_peer: true,
@@ -458,7 +461,7 @@ fn no_refusal_excludes_a_node_with_a_seat() {
         let (members, address) = (process.shared.report.members.get(), format!("sim:{by}"));
         let member_status = MemberStatus {
             history: network.announcement().history,
-            incarnation: 7,
+            incarnation: Incarnation(7),
             has_history: true,
             is_written: true,
             has_leader: true,

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use storage::decision::{Action, Found};
-use storage::{Recovered, SnapshotId};
+use storage::{Mismatch, Recovered, SnapshotId};
 
 use crate::error::Fault;
 use crate::life_cycle::advice;
@@ -466,17 +466,19 @@ impl Exclusion {
         cause: storage::ExclusionCause,
         follows_list: bool,
     ) -> Self {
-        let known = exclusion.known;
-        let (cause, known_incarnation) = match cause {
-            storage::ExclusionCause::OtherDirectory => (ExclusionCause::OtherDirectory, known),
-            storage::ExclusionCause::Diverged => (ExclusionCause::Diverged { index: known }, 0),
-            storage::ExclusionCause::Reset => (ExclusionCause::Reset, 0),
+        use storage::ExclusionCause::{OtherDirectory, Reset};
+        let (cause, known_incarnation) = match (exclusion.mismatch, cause) {
+            (Mismatch::Entry(index), _) => (ExclusionCause::Diverged { index }, 0),
+            (Mismatch::Directory(known), OtherDirectory) => {
+                (ExclusionCause::OtherDirectory, known.0)
+            }
+            (_, Reset) => (ExclusionCause::Reset, 0),
             _ => (ExclusionCause::FoundedOver, 0),
         };
         Self {
             by: Some(exclusion.by).filter(|by| *by != NodeId::NONE),
             known_incarnation,
-            incarnation: exclusion.incarnation,
+            incarnation: exclusion.incarnation.0,
             cause,
             follows_list,
         }

@@ -1,6 +1,8 @@
 //! The mark of an entry, by which two nodes find out whether their entries with one index and one
 //! term are the same.
 
+use storage::Proposer;
+
 use crate::types::Index;
 use crate::wire::{Head, HeadError, exactly, flag};
 
@@ -14,7 +16,7 @@ pub(crate) struct EntryMark {
     pub(crate) index: Index,
     pub(crate) term: u64,
     pub(crate) time_us: u64,
-    pub(crate) proposer: u64,
+    pub(crate) proposer: Proposer,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub(crate) fn encode(MarkMessage { mark, asks }: MarkMessage) -> Head {
         mark.index,
         mark.term,
         mark.time_us,
-        mark.proposer,
+        mark.proposer.0,
         asks.into(),
     ]);
     head
@@ -43,7 +45,7 @@ pub(super) fn decode(head: &[u8]) -> Result<MarkMessage, HeadError> {
             index,
             term,
             time_us,
-            proposer,
+            proposer: Proposer(proposer),
         },
         asks: flag(ENTRY_MARK, asks)?,
     })

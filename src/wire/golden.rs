@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use storage::SnapshotId;
+use storage::{HistoryId, Incarnation, Proposer, SnapshotId};
 
 use crate::raft::Delays;
 use crate::types::StateDigest;
@@ -36,7 +36,7 @@ fn lines() -> String {
     }
     add(
         FORWARD,
-        forward(7, 5).as_ref(),
+        forward(7, Proposer(5)).as_ref(),
         &"forward: term 7, origin 5",
     );
     let (first, last, bytes, offset) = (5, 7, 1 << 40, 1 << 32);
@@ -62,9 +62,9 @@ fn lines() -> String {
     let opening = Opening {
         announcement: Announcement {
             group: 6,
-            incarnation: 0xA1,
+            incarnation: Incarnation(0xA1),
             history: crate::life_cycle::rules::History {
-                number: 0xF0,
+                id: HistoryId(0xF0),
                 is_tentative: false,
             },
             kind: 2,
@@ -88,7 +88,10 @@ fn lines() -> String {
         presence::withdraw(6).as_ref(),
         &"withdraw group 6",
     );
-    let refusal = GroupRefusal::Incarnation { ours: 1, theirs: 2 };
+    let refusal = GroupRefusal::Incarnation {
+        ours: Incarnation(1),
+        theirs: Incarnation(2),
+    };
     add(
         presence::REFUSE,
         presence::refuse(6, 4, refusal).as_ref(),
@@ -114,7 +117,7 @@ fn lines() -> String {
         index: 9,
         term: 4,
         time_us: 1_000,
-        proposer: 2 << 32,
+        proposer: Proposer(2 << 32),
     };
     let message = MarkMessage { mark, asks: true };
     add(ENTRY_MARK, entry_mark::encode(message).as_ref(), &message);

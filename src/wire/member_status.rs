@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use storage::{MAX_ANCESTORS, Membership};
+use storage::{HistoryId, Incarnation, MAX_ANCESTORS, Membership};
 
 use crate::life_cycle::rules::{History, Relation};
 use crate::types::NodeId;
@@ -50,15 +50,15 @@ pub(crate) fn address_number(address: &str) -> u32 {
 pub(crate) struct MemberStatus {
     /// As in an announcement.
     pub(crate) history: History,
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
     pub(crate) has_joined: bool,
     /// The node's log has entries of a leader of its group or of a backup, and it is not excluded.
     pub(crate) has_history: bool,
     /// A client has written to the node's history.
     pub(crate) is_written: bool,
     pub(crate) is_seated: bool,
-    /// See [`MemberStatus::lineage`]. Empty if the history's number is all of it.
-    pub(crate) lineage: Box<[u64]>,
+    /// See [`MemberStatus::lineage`]. Empty if the history id is all of it.
+    pub(crate) lineage: Box<[HistoryId]>,
     /// The node's cluster has a name.
     pub(crate) is_named: bool,
     /// If a member with the node's id has another directory, the node asks to take that member's
@@ -85,9 +85,9 @@ pub(crate) struct MemberStatus {
     pub(crate) since_us: u64,
 }
 
-/// The number of the history in an encoded member status.
-pub(crate) fn history_in(head: &[u8]) -> u64 {
-    head.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
+/// The history id in an encoded member status.
+pub(crate) fn history_in(head: &[u8]) -> HistoryId {
+    HistoryId(head.first_chunk().map_or(0, |it| u64::from_le_bytes(*it)))
 }
 
 impl MemberStatus {
@@ -112,11 +112,11 @@ impl MemberStatus {
             .unwrap_or(Relation::Unknown)
     }
 
-    /// The number of the node's history without skipped commands, and then those from which it was
-    /// reset.
-    pub(crate) fn lineage(&self) -> Vec<u64> {
+    /// The id of the node's history without skipped commands, followed by the histories from which
+    /// it was reset.
+    pub(crate) fn lineage(&self) -> Vec<HistoryId> {
         match *self.lineage {
-            [] => vec![self.history.number],
+            [] => vec![self.history.id],
             _ => self.lineage.to_vec(),
         }
     }
@@ -155,7 +155,7 @@ impl MemberStatus {
         let flags: u16 = bits.map(|(at, is_set)| u16::from(is_set) << at).sum();
         let mut out = Vec::with_capacity(FIXED + DIALED_NODE_BYTES * dialed_nodes.len());
         // The third value is padding, which 0.2.0 expects.
-        for value in [self.history.number, self.incarnation, u64::MAX] {
+        for value in [self.history.id.0, self.incarnation.0, u64::MAX] {
             out.extend_from_slice(&value.to_le_bytes());
         }
         out.extend_from_slice(&self.own_address.to_le_bytes());
@@ -181,7 +181,7 @@ impl MemberStatus {
 
     fn encode_with(&self, address: &[u8], list: &[u8]) -> Vec<u8> {
         let mut out = self.encode_fixed();
-        let lineage = Vec::from_iter(self.lineage.iter().flat_map(|it| it.to_le_bytes()));
+        let lineage = Vec::from_iter(self.lineage.iter().flat_map(|it| it.0.to_le_bytes()));
         // The two empty parts are padding, which 0.2.0 expects.
         for part in [address, list, &[], &[], &lineage] {
             out.extend_from_slice(&(part.len() as u16).to_le_bytes());
@@ -199,8 +199,8 @@ impl MemberStatus {
     }
 
     fn read(bytes: &mut Bytes<'_>) -> Option<Self> {
-        let number = u64::from_le_bytes(bytes.take()?);
-        let incarnation = u64::from_le_bytes(bytes.take()?);
+        let id = HistoryId(u64::from_le_bytes(bytes.take()?));
+        let incarnation = Incarnation(u64::from_le_bytes(bytes.take()?));
         bytes.take::<8>()?;
         let own_address = u32::from_le_bytes(bytes.take()?);
         let flags = u16::from_le_bytes(bytes.take()?);
@@ -230,7 +230,7 @@ impl MemberStatus {
         let is_set = |at: u16| flags >> at & 1 != 0;
         Some(Self {
             history: History {
-                number,
+                id,
                 is_tentative: is_set(11),
             },
             incarnation,
@@ -238,7 +238,9 @@ impl MemberStatus {
             has_history: is_set(1),
             is_written: !is_set(9),
             is_seated: is_set(10),
-            lineage: lineage.map(|it| u64::from_le_bytes(*it)).collect(),
+            lineage: lineage
+                .map(|it| HistoryId(u64::from_le_bytes(*it)))
+                .collect(),
             is_named: is_set(3),
             replaces: is_set(4),
             replaces_anywhere: is_set(5),
@@ -288,7 +290,7 @@ mod tests {
     use super::*;
 
     fn member_status(dialed_nodes: u32) -> MemberStatus {
-        let list = Membership::new(0, 0, vec![Member::voter(NodeId(1), "n1:1")]);
+        let list = Membership::new(HistoryId::NONE, 0, vec![Member::voter(NodeId(1), "n1:1")]);
         let node = |id| DialedNode {
             id: NodeId(id),
             address: !id,
@@ -296,10 +298,10 @@ mod tests {
         };
         MemberStatus {
             history: History {
-                number: 7,
+                id: HistoryId(7),
                 is_tentative: false,
             },
-            incarnation: 8,
+            incarnation: Incarnation(8),
             is_written: true,
             has_history: true,
             replaces: true,
@@ -315,7 +317,7 @@ mod tests {
     #[test]
     fn a_member_status_round_trips_and_a_later_version_may_append_to_it() {
         let member_status = MemberStatus {
-            lineage: [5, 6].into(),
+            lineage: [5, 6].map(HistoryId).into(),
             leads: true,
             refuses_address: true,
             ..member_status(3)
@@ -350,7 +352,7 @@ mod tests {
     #[test]
     fn the_longest_note_fits_into_a_hello() {
         let mut longest = member_status(100);
-        longest.lineage = [9; 1 + MAX_ANCESTORS].into();
+        longest.lineage = [HistoryId(9); 1 + MAX_ANCESTORS].into();
         let note = longest.encode_note();
         assert!(note.len() <= 685, "{}", note.len());
         let read = MemberStatus::decode(&note).expect("it was just written");

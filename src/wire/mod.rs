@@ -15,6 +15,8 @@ pub(crate) mod transfer;
 
 use std::fmt;
 
+use storage::Proposer;
+
 use crate::raft::{Append, Delays, Message, Outcome};
 use crate::wire::digest::{DIGEST, DigestMessage, OUTPUTS, OutputsMessage};
 use crate::wire::entry_mark::{ENTRY_MARK, MarkMessage};
@@ -250,10 +252,17 @@ fn read_index_reply(term: u64, request_id: u64, index: Option<u64>) -> [u64; 4] 
     [term, request_id, known, index.unwrap_or(0)]
 }
 
-/// The head of forwarded or refused proposals.
-pub(crate) fn forward(term: u64, proposer: u64) -> Head {
+/// The head of forwarded proposals.
+pub(crate) fn forward(term: u64, proposer: Proposer) -> Head {
     let mut head = Head::default();
-    head.u64s([term, proposer]);
+    head.u64s([term, proposer.0]);
+    head
+}
+
+/// The head of refused proposals. [`Frame::Refused`] explains `limit`.
+pub(crate) fn refused(term: u64, limit: u64) -> Head {
+    let mut head = Head::default();
+    head.u64s([term, limit]);
     head
 }
 
@@ -266,7 +275,7 @@ pub(crate) enum Frame<'a> {
     },
     Forward {
         term: u64,
-        proposer: u64,
+        proposer: Proposer,
     },
     Refused {
         /// The proposals are longer than this limit of the leader; 0: they were refused for another
@@ -332,6 +341,7 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         }
         FORWARD => {
             let [term, proposer] = exactly(kind, head)?;
+            let proposer = Proposer(proposer);
             Ok(Frame::Forward { term, proposer })
         }
         REFUSED => exactly(kind, head).map(|[_, limit]| Frame::Refused { limit }),
@@ -676,10 +686,10 @@ mod tests {
             );
         }
         assert_eq!(
-            decode(FORWARD, forward(7, 5).as_ref()),
+            decode(FORWARD, forward(7, Proposer(5)).as_ref()),
             Ok(Frame::Forward {
                 term: 7,
-                proposer: 5
+                proposer: Proposer(5)
             })
         );
     }

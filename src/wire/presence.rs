@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use storage::{HistoryId, Incarnation};
+
 use crate::life_cycle::advice;
 use crate::life_cycle::rules::{History, Place};
 use crate::wire::level::Level;
@@ -64,7 +66,7 @@ pub(crate) fn later_generation(own: u64, other: u64) -> Option<u16> {
 pub(crate) struct Announcement {
     pub(crate) group: u32,
     /// Identifies the group's directory.
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
     pub(crate) history: History,
     /// Kind of the state machine, [`with_generation`]; 0 if unknown.
     pub(crate) kind: u16,
@@ -96,13 +98,16 @@ pub(crate) struct Opening {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GroupRefusal {
     /// The member returned with a different directory than the recorded one.
-    Incarnation { ours: u64, theirs: u64 },
+    Incarnation {
+        ours: Incarnation,
+        theirs: Incarnation,
+    },
     /// The two sides run different kinds of state machines, or are of different generations.
     Kind { ours: u64, theirs: u64 },
     /// The two sides run different services.
     Service { ours: u64, theirs: u64 },
     /// The two histories do not fit.
-    Founding { ours: u64, theirs: u64 },
+    History { ours: HistoryId, theirs: HistoryId },
     /// The refused side's format level is below the lowest one that the refusing side accepts.
     Level { ours: Level, theirs: Level },
     /// A reason introduced by a later version.
@@ -130,7 +135,7 @@ impl fmt::Display for GroupRefusal {
                 "the state machines belong to different services (StateMachine::service): run the same one on every node, or \
                  correct the name of the cluster or the address",
             ),
-            Self::Founding { ours, theirs } => f.write_str(&advice::other_history(*theirs, *ours)),
+            Self::History { ours, theirs } => f.write_str(&advice::other_history(*theirs, *ours)),
             Self::Level { theirs, .. } if *theirs < Level::OLDEST => write!(
                 f,
                 "the node runs a release before 0.1.3 (format level {}), so it takes no part: upgrade it through 0.1.5 and 0.2.0. A rolling \
@@ -178,7 +183,7 @@ impl<'a> Rows<'a> {
 
     pub(crate) fn iter(self) -> impl Iterator<Item = Opening> + use<'a> {
         self.bytes.chunks_exact(self.row_bytes).map(|row| {
-            let [id, incarnation, number, rest] = [0, 1, 2, 3].map(|at| u64_at(row, at));
+            let [id, incarnation, history, rest] = [0, 1, 2, 3].map(|at| u64_at(row, at));
             let optional = |at| {
                 if 8 * at < row.len() {
                     u64_at(row, at)
@@ -190,9 +195,9 @@ impl<'a> Rows<'a> {
             Opening {
                 announcement: Announcement {
                     group: id as u32,
-                    incarnation,
+                    incarnation: Incarnation(incarnation),
                     history: History {
-                        number,
+                        id: HistoryId(history),
                         is_tentative: rest >> 32 & TENTATIVE != 0,
                     },
                     kind: rest as u16,
@@ -236,8 +241,8 @@ pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
         let commands = row.command_version.into();
         let values = [
             id,
-            row.incarnation,
-            row.history.number,
+            row.incarnation.0,
+            row.history.id.0,
             rest,
             place,
             commands,
@@ -257,9 +262,9 @@ pub(crate) fn withdraw(group: u32) -> Head {
 
 pub(crate) fn refuse(group: u32, number: u32, refusal: GroupRefusal) -> Head {
     let (code, ours, theirs) = match refusal {
-        GroupRefusal::Incarnation { ours, theirs } => (1, ours, theirs),
+        GroupRefusal::Incarnation { ours, theirs } => (1, ours.0, theirs.0),
         GroupRefusal::Kind { ours, theirs } => (2, ours, theirs),
-        GroupRefusal::Founding { ours, theirs } => (3, ours, theirs),
+        GroupRefusal::History { ours, theirs } => (3, ours.0, theirs.0),
         GroupRefusal::Service { ours, theirs } => (4, ours, theirs),
         GroupRefusal::Level { ours, theirs } => (5, ours.bits(), theirs.bits()),
         GroupRefusal::Other { code } => (code, 0, 0),
@@ -285,9 +290,15 @@ pub(crate) fn decode(kind: u8, head: &[u8]) -> Result<PresenceFrame<'_>, HeadErr
         REFUSE => {
             let [id, code, ours, theirs] = exactly(kind, head)?;
             let refusal = match u8::try_from(code).map_err(|_| HeadError::Value { kind })? {
-                1 => GroupRefusal::Incarnation { ours, theirs },
+                1 => GroupRefusal::Incarnation {
+                    ours: Incarnation(ours),
+                    theirs: Incarnation(theirs),
+                },
                 2 => GroupRefusal::Kind { ours, theirs },
-                3 => GroupRefusal::Founding { ours, theirs },
+                3 => GroupRefusal::History {
+                    ours: HistoryId(ours),
+                    theirs: HistoryId(theirs),
+                },
                 4 => GroupRefusal::Service { ours, theirs },
                 5 => GroupRefusal::Level {
                     ours: Level::from_bits(ours),
@@ -349,9 +360,9 @@ mod tests {
                 place: Default::default(),
                 command_version: 0,
                 group,
-                incarnation: 1 << 40 | u64::from(group),
+                incarnation: Incarnation(1 << 40 | u64::from(group)),
                 history: History {
-                    number: 7 << 50,
+                    id: HistoryId(7 << 50),
                     is_tentative: group.is_multiple_of(5),
                 },
                 kind: 2,
@@ -406,7 +417,10 @@ mod tests {
         };
         for (refusal, remedy) in [
             (
-                GroupRefusal::Incarnation { ours, theirs },
+                GroupRefusal::Incarnation {
+                    ours: Incarnation(ours),
+                    theirs: Incarnation(theirs),
+                },
                 "another directory",
             ),
             (
@@ -414,7 +428,13 @@ mod tests {
                 "run the same one",
             ),
             (GroupRefusal::Kind { ours, theirs }, "different generations"),
-            (GroupRefusal::Founding { ours, theirs }, "check the lists"),
+            (
+                GroupRefusal::History {
+                    ours: HistoryId(ours),
+                    theirs: HistoryId(theirs),
+                },
+                "check the lists",
+            ),
             (too_old(7, 6), "through 0.1.5 and 0.2.0"),
             (too_old(8, 7), "needs level 8"),
             (GroupRefusal::Other { code: 77 }, "reason 77"),

@@ -5,6 +5,7 @@
 //! the same index ([`cut_before`]) gets the same record, which the repair of a damaged one relies
 //! on.
 
+use crate::identifiers::Proposer;
 use crate::record::{self, Encoded, HEADER_LEN, Header, KIND_COMMAND, KIND_SKIPPED, Record};
 use crate::run_payload::{self, IS_SKIPPED, MAX_PREFIX_BYTES, MAX_RUN_BYTES};
 
@@ -46,7 +47,7 @@ pub struct EntryWriter {
 
 impl EntryWriter {
     /// Begins with entry `index`.
-    pub fn new(index: u64, term: u64, time_us: u64, proposer: u64) -> Self {
+    pub fn new(index: u64, term: u64, time_us: u64, proposer: Proposer) -> Self {
         Self {
             header: Header {
                 index,
@@ -186,7 +187,7 @@ impl<'a> EntryReader<'a> {
                 index: index.saturating_sub(1),
                 term: 0,
                 time_us: 0,
-                proposer: 0,
+                proposer: Proposer::NONE,
                 token: 0,
                 kind: 0,
             },

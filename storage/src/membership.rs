@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  0         2       4       6       8          16      24
-//!  ├ version ┼ flags ┼ count ┼ fixed ┼ founding ┼ index ┼ member ┼ member ┼ …
+//!  ├ version ┼ flags ┼ count ┼ fixed ┼ history ─┼ index ┼ member ┼ member ┼ …
 //!
 //!  member: `fixed` bytes, then the address
 //!  0    8             16      17               18         20              fixed
@@ -19,6 +19,7 @@
 
 use std::fmt;
 
+use crate::identifiers::{HistoryId, Incarnation};
 use ringraft_session::NodeId;
 
 use crate::record::{Record, u16_at, u64_at};
@@ -64,8 +65,8 @@ pub enum Author {
 pub struct Member {
     /// The node.
     pub id: NodeId,
-    /// The incarnation of its directory; 0: not known yet.
-    pub incarnation: u64,
+    /// The incarnation of its directory, if that is known.
+    pub incarnation: Incarnation,
     /// Whether the member votes.
     pub voter: bool,
     /// Whether the member is a voter of the old set during joint consensus.
@@ -83,10 +84,8 @@ pub struct Member {
 /// The members of a group as of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Identifies the group's history. At first a hash of the founders, and of the backup that the
-    /// group began with, if there was one. The first leader of a new group draws the high half. A
-    /// reset of the members changes the low one ([`reduced_to`](Self::reduced_to)).
-    pub founding: u64,
+    /// The history of the group.
+    pub history: HistoryId,
     /// Index of the entry that the membership is from; 0: as founded.
     pub index: u64,
     /// A change is in progress: decisions need a majority of the new voters and one of the outgoing
@@ -151,7 +150,7 @@ impl Default for Member {
     fn default() -> Self {
         Self {
             id: NodeId::NONE,
-            incarnation: 0,
+            incarnation: Incarnation::NONE,
             voter: false,
             outgoing: false,
             learner: false,
@@ -254,7 +253,7 @@ impl Member {
         };
         Ok(Self {
             id,
-            incarnation: u64_at(fixed, 8),
+            incarnation: Incarnation(u64_at(fixed, 8)),
             voter: roles & VOTER != 0,
             outgoing: roles & OUTGOING != 0,
             learner: roles & LEARNER != 0,
@@ -271,7 +270,7 @@ impl Membership {
     /// # Errors
     /// A node is listed twice, an address is too long, or all together take more than 4,000 bytes.
     pub fn new(
-        founding: u64,
+        history: HistoryId,
         index: u64,
         mut members: Vec<Member>,
     ) -> Result<Self, MembershipError> {
@@ -289,7 +288,7 @@ impl Membership {
             ));
         }
         let membership = Self {
-            founding,
+            history,
             index,
             members,
             ..Self::default()
@@ -304,13 +303,13 @@ impl Membership {
     }
 
     /// The membership of entry `index` with which an operator makes `node` the only member, because
-    /// the majority is gone for good. `incarnation` is that of its directory. The new number
-    /// `founding` keeps the other members out, should they return. `None`: the node is no member.
+    /// the majority is gone for good. `incarnation` identifies the directory of `node`. The new
+    /// `history` keeps the other members out, should they return. `None`: the node is no member.
     pub fn reduced_to(
         &self,
         node: NodeId,
-        incarnation: u64,
-        founding: u64,
+        incarnation: Incarnation,
+        history: HistoryId,
         index: u64,
     ) -> Option<Self> {
         let member = self.members.iter().find(|member| member.id == node)?;
@@ -325,19 +324,12 @@ impl Membership {
         // The directory may have been rescued to another machine.
         sole.set_confirmed_address(false);
         Some(Self {
-            founding,
+            history,
             index,
             joint: false,
             forced: true,
             members: vec![sole],
         })
-    }
-
-    /// The number of a group after a reset of its members. The high half stays, and the low one
-    /// rises by 2^24 and a random amount, so that two resets of one group get different numbers.
-    pub fn founding_after_reset(founding: u64, random: u64) -> u64 {
-        let low = (founding as u32).wrapping_add(1 << 24 | (random >> 42) as u32);
-        (founding >> 32 << 32 | u64::from(low)).max(1)
     }
 
     /// `None`: the log has no seats yet.
@@ -370,8 +362,8 @@ impl Membership {
 
     /// Whether the only voter is this very directory. A node that fetches the log anew may stand at
     /// members whose only voter was its lost directory.
-    pub fn votes_alone(&self, node: NodeId, incarnation: u64) -> bool {
-        let is_own = |member: &Member| [0, incarnation].contains(&member.incarnation);
+    pub fn votes_alone(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let is_own = |member: &Member| member.incarnation.allows(incarnation);
         self.is_only_voter(node) && self.member(node).is_some_and(is_own)
     }
 
@@ -394,12 +386,12 @@ impl Membership {
         for number in [VERSION, flags, self.members.len() as u16, fixed_len as u16] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        out.extend_from_slice(&self.founding.to_le_bytes());
+        out.extend_from_slice(&self.history.0.to_le_bytes());
         out.extend_from_slice(&self.index.to_le_bytes());
         for member in &self.members {
             let end = out.len() + fixed_len;
             out.extend_from_slice(&member.id.to_u64().to_le_bytes());
-            out.extend_from_slice(&member.incarnation.to_le_bytes());
+            out.extend_from_slice(&member.incarnation.0.to_le_bytes());
             out.extend_from_slice(&[member.roles(), member.address.len() as u8]);
             out.extend_from_slice(&member.priority.unwrap_or(0).to_le_bytes());
             out.extend_from_slice(&member.later);
@@ -444,7 +436,7 @@ impl Membership {
             members.push(Member::decode(fixed, address)?);
             rest = after;
         }
-        let mut membership = Self::new(u64_at(bytes, 8), u64_at(bytes, 16), members)?;
+        let mut membership = Self::new(HistoryId(u64_at(bytes, 8)), u64_at(bytes, 16), members)?;
         membership.joint = flags & JOINT != 0;
         membership.forced = flags & FORCED != 0;
         // Nodes compare the bytes, so there is only one way to write a membership.
@@ -490,7 +482,7 @@ impl fmt::Display for Membership {
             let incarnation = format!("{:#x}", member.incarnation);
             let facts = [
                 (!member.address.is_empty()).then_some(member.address.as_str()),
-                (member.incarnation != 0).then_some(incarnation.as_str()),
+                member.incarnation.is_some().then_some(incarnation.as_str()),
                 member.outgoing.then_some("outgoing voter"),
                 member.learner.then_some("learner"),
                 priority.as_deref(),
@@ -518,13 +510,13 @@ mod tests {
                 ..Member::voter(NodeId(9), "n9:7100")
             },
             Member {
-                incarnation: 0xA1,
+                incarnation: Incarnation(0xA1),
                 priority: Some(0),
                 ..Member::voter(NodeId(1), "n1:7100")
             },
             Member::voter(NodeId(300), ""),
         ];
-        let mut joint = Membership::new(0xF0, 17, members).expect("valid");
+        let mut joint = Membership::new(HistoryId(0xF0), 17, members).expect("valid");
         joint.joint = true;
         joint
     }
@@ -542,7 +534,7 @@ mod tests {
         );
         let mut turned = joint().members().to_vec();
         turned.reverse();
-        let mut again = Membership::new(0xF0, 17, turned).expect("valid");
+        let mut again = Membership::new(HistoryId(0xF0), 17, turned).expect("valid");
         again.joint = true;
         assert_eq!(again.encode(), joint().encode());
     }
@@ -560,13 +552,16 @@ mod tests {
     #[test]
     fn a_reset_leaves_one_voter_with_its_address() {
         let reset = joint()
-            .reduced_to(NodeId(9), 0xA9, 0xF1, 20)
+            .reduced_to(NodeId(9), Incarnation(0xA9), HistoryId(0xF1), 20)
             .expect("a member");
         assert_eq!(reset.to_string(), "9 (n9:7100, 0xa9)");
         assert!(reset.is_only_voter(NodeId(9)) && reset.forced && !reset.joint);
-        assert_eq!((reset.founding, reset.index), (0xF1, 20));
+        assert_eq!((reset.history, reset.index), (HistoryId(0xF1), 20));
         assert_eq!(Membership::decode(&reset.encode()), Ok(reset));
-        assert_eq!(joint().reduced_to(NodeId(2), 0xA2, 0xF1, 20), None);
+        assert_eq!(
+            joint().reduced_to(NodeId(2), Incarnation(0xA2), HistoryId(0xF1), 20),
+            None
+        );
     }
 
     #[test]
@@ -617,7 +612,7 @@ mod tests {
     #[test]
     fn members_that_do_not_fit_are_refused() {
         let refused = |members| {
-            let error = Membership::new(0, 0, members).expect_err("refused");
+            let error = Membership::new(HistoryId::NONE, 0, members).expect_err("refused");
             error.to_string()
         };
         let twice = refused(vec![
@@ -630,7 +625,7 @@ mod tests {
         let many = refused((1..=200).map(|id| Member::voter(NodeId(id), "")).collect());
         assert!(many.contains("200 members take 4024 bytes"), "{many}");
         Membership::new(
-            0,
+            HistoryId::NONE,
             0,
             (1..=198).map(|id| Member::voter(NodeId(id), "")).collect(),
         )
@@ -639,7 +634,7 @@ mod tests {
 
     #[test]
     fn the_only_voter_has_no_peers_to_refetch_from() {
-        let of = |members| Membership::new(0, 0, members).expect("valid");
+        let of = |members| Membership::new(HistoryId::NONE, 0, members).expect("valid");
         let learner = Member {
             learner: true,
             ..Member::default()
@@ -655,10 +650,13 @@ mod tests {
         assert!(!of(vec![Member::voter(NodeId(2), ""), learner]).is_only_voter(NodeId(1)));
         assert!(!of(Vec::new()).is_only_voter(NodeId(1)));
         let seated = of(vec![Member {
-            incarnation: 7,
+            incarnation: Incarnation(7),
             ..Member::voter(NodeId(1), "")
         }]);
-        assert!(seated.votes_alone(NodeId(1), 7) && !seated.votes_alone(NodeId(1), 8));
-        assert!(of(vec![Member::voter(NodeId(1), "")]).votes_alone(NodeId(1), 8));
+        assert!(
+            seated.votes_alone(NodeId(1), Incarnation(7))
+                && !seated.votes_alone(NodeId(1), Incarnation(8))
+        );
+        assert!(of(vec![Member::voter(NodeId(1), "")]).votes_alone(NodeId(1), Incarnation(8)));
     }
 }

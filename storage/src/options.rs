@@ -2,6 +2,7 @@
 
 use crate::error::StorageError;
 use crate::files::machine_format::MachineFormat;
+use crate::identifiers::Incarnation;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::MARKER_LEN;
 use crate::medium::{FlushBackend, FlushOptions, OnComplete};
@@ -119,7 +120,7 @@ impl Options {
         Ok(())
     }
 
-    pub(crate) fn flush_options(&self, incarnation: u64) -> FlushOptions {
+    pub(crate) fn flush_options(&self, incarnation: Incarnation) -> FlushOptions {
         let on_complete = self.on_complete.clone();
         FlushOptions {
             backend: self.flush,

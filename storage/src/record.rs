@@ -15,6 +15,7 @@
 
 use std::fmt;
 
+use crate::identifiers::Proposer;
 use crate::{checksum, run_payload};
 
 /// Length of the header before the payload, in bytes.
@@ -61,9 +62,9 @@ pub struct Header {
     pub term: u64,
     /// The leader's clock at that time, in µs since the Unix epoch.
     pub time_us: u64,
-    /// The node that received the proposal. Opaque to the storage.
-    pub proposer: u64,
-    /// The id of the proposal on that node. Opaque to the storage.
+    /// The process that proposed the entry. Opaque to the storage.
+    pub proposer: Proposer,
+    /// The id of the proposal in that process. Opaque to the storage.
     pub token: u64,
     /// Type of the payload, never 0. Opaque to the storage, except for [`KIND_MEMBERSHIP`] and
     /// [`KIND_SKIPPED`].
@@ -213,7 +214,7 @@ fn encode_header(header: &Header, len: usize) -> [u8; HEADER_LEN] {
     out[8..16].copy_from_slice(&header.index.to_le_bytes());
     out[16..24].copy_from_slice(&header.term.to_le_bytes());
     out[24..32].copy_from_slice(&header.time_us.to_le_bytes());
-    out[32..40].copy_from_slice(&header.proposer.to_le_bytes());
+    out[32..40].copy_from_slice(&header.proposer.0.to_le_bytes());
     out[40..48].copy_from_slice(&header.token.to_le_bytes());
     out[48] = header.kind;
     out[49] = VERSION;
@@ -311,7 +312,7 @@ fn header_of(bytes: &[u8]) -> Header {
         index: u64_at(bytes, 8),
         term: u64_at(bytes, 16),
         time_us: u64_at(bytes, 24),
-        proposer: u64_at(bytes, 32),
+        proposer: Proposer(u64_at(bytes, 32)),
         token: u64_at(bytes, 40),
         kind: bytes[48],
     }
@@ -438,7 +439,7 @@ mod tests {
             index,
             term: 3,
             time_us: 1_700_000_000_000_000,
-            proposer: 2,
+            proposer: Proposer(2),
             token: 77,
             kind: 1,
         }

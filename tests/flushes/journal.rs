@@ -5,7 +5,7 @@ use std::path::Path;
 use ringraft::NodeId;
 use storage::journal::{JournalOptions, replay};
 use storage::record::{Header, encode_into};
-use storage::{Disk, Env, FlushBackend, Log, Options, SharedDisk};
+use storage::{Disk, Env, FlushBackend, Log, Options, Proposer, SharedDisk};
 use test_support::wait::until;
 
 use crate::disk::{GROUPS, all_use_the_journal, exclusive, overlapping};
@@ -46,7 +46,7 @@ impl Logs {
                 index,
                 term: 1,
                 time_us: 0,
-                proposer: 1,
+                proposer: Proposer(1),
                 token: 1,
                 kind: 1,
             };

@@ -62,7 +62,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "storage/src",
         order: &[
-            "buffer checksum flush_time lock log_limiter run_payload sync",
+            "buffer checksum flush_time identifiers lock log_limiter run_payload sync",
             "combiner mailbox warnings",
             "damage decision medium record",
             "entries membership simulated",

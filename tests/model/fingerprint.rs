@@ -4,6 +4,8 @@
 //! Directories are sorted by traits that have no names in them, and everything is numbered in that
 //! order. A tie can leave two equivalent states apart, which costs time and hides nothing.
 
+use storage::HistoryId;
+
 use crate::world::{
     Address, CORRECT_LIST, Disk, FOREIGN_LIST, Location, Log, MAX_NODES, Set, Slot, World, each,
 };
@@ -63,19 +65,19 @@ pub fn fingerprint(world: &World) -> u64 {
             met = met << 8 | disk.met[id as usize].map_or(0, |peer| 1 + names[peer as usize]);
             own = own << 1 | u64::from(id == disk.id.into());
         }
-        let mut name_of = |number: u64| {
-            name(&mut halves, number << 32) << 8 | name(&mut halves, number >> 32 | 1 << 32)
+        let mut name_of = |HistoryId(bits)| {
+            name(&mut halves, bits << 32) << 8 | name(&mut halves, bits >> 32 | 1 << 32)
         };
-        for number in [disk.log.number, disk.history().number] {
-            own = own << 16 | name_of(number);
+        for history in [disk.log.history, disk.history().id] {
+            own = own << 16 | name_of(history);
         }
         hash = [traits, own, met, slots(&disk.log)]
             .into_iter()
             .fold(hash, mix);
-        for &ancestor in disk.ancestors.iter().take_while(|it| **it != 0) {
+        for &ancestor in disk.ancestors.iter().take_while(|it| it.is_some()) {
             hash = mix(hash, name_of(ancestor));
         }
-        if let Some(last) = world.committed(disk.log.number) {
+        if let Some(last) = world.committed(disk.log.history) {
             let holders = order
                 .iter()
                 .fold(1, |all, it| all << 1 | u64::from(last.holders >> it.2 & 1));
@@ -111,16 +113,17 @@ fn in_play(world: &World) -> Set {
 
 fn traits(world: &World, kept: Set, at: usize) -> u64 {
     let disk = &world.disks[at];
-    let (log, number) = (&disk.log, disk.history().number);
+    let (log, history) = (&disk.log, disk.history().id);
     // Versions are compared only between nodes that can fit.
     let mut rank = 0;
     for other in each(kept).map(|at| &world.disks[at]) {
-        let can_fit =
-            other.log.number as u32 == log.number as u32 || number == 0 || other.joined == Some(0);
+        let can_fit = other.log.history.has_same_list(log.history)
+            || history.is_none()
+            || other.joined == Some(HistoryId::NONE);
         rank += u64::from(can_fit && other.log.version != 0 && other.log.version <= log.version);
     }
     let is_current = world
-        .committed(log.number)
+        .committed(log.history)
         .is_some_and(|last| last.log.version <= log.version);
     let flags = [
         disk.is_alone,
@@ -130,9 +133,9 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
         log.is_full,
         log.is_restored,
         is_current,
-        number == 0,
-        log.number as u32 == CORRECT_LIST as u32,
-        log.number as u32 == FOREIGN_LIST,
+        history.is_none(),
+        log.history.has_same_list(CORRECT_LIST),
+        log.history.has_same_list(FOREIGN_LIST),
         log.has_housekeeping,
         disk.skips(),
         disk.stop.is_some(),
@@ -142,7 +145,7 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
     for flag in flags {
         traits = traits << 1 | u64::from(flag);
     }
-    let reset_count = log.number >> 24 & 0xff;
+    let reset_count = log.history.0 >> 24 & 0xff;
     traits << 48
         | u64::from(log.commands) << 32
         | reset_count << 24

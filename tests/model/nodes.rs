@@ -4,7 +4,9 @@
 //! votes now. So the state has no terms, votes or roles, any timeout may fire at any moment, and a
 //! partition is a step that leaves nodes out.
 
-use crate::life_cycle::{Admission, History, Verdict, is_empty_voter, names_empty_voters};
+use storage::{HistoryId, RandomHalf};
+
+use crate::life_cycle::{Admission, Verdict, is_empty_voter, names_empty_voters};
 use crate::rules::{Role, Rules, are_in_reach, dials, place};
 use crate::world::{
     Disk, Location, Log, MAX_NODES, Set, Slot, Twin, World, each, incarnation, subsets,
@@ -157,7 +159,8 @@ pub fn take(rules: &Rules, before: &World, leaders: &[Leader], step: Step) -> Wo
                 match rules.verdict(rules.meeting(before, own.0, peer.0), own.1, peer.1) {
                     None => {}
                     Some(Verdict::Wait) => {
-                        (node.joined, node.log, node.met) = (Some(0), Log::NONE, [None; MAX_NODES])
+                        (node.joined, node.log, node.met) =
+                            (Some(HistoryId::NONE), Log::NONE, [None; MAX_NODES])
                     }
                     Some(Verdict::Stop(cause)) => node.stop = Some(cause),
                 }
@@ -350,9 +353,10 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
                 && (rules.is_empty_voter)(node.log.is_restored, other.joined.is_some());
             empty_voters |= Set::from(is_empty_voter) << other.id;
             // A node that has joined keeps its number, so it must not take another history's seats.
-            let joined = other.joined.filter(|&number| number != 0);
+            let joined = other.joined.filter(|it| it.is_some());
             let is_bound = other.log.has_commands() || joined.is_some();
-            let drawn = Some(joined.unwrap_or(other.log.number)).filter(|number| number >> 32 != 0);
+            let drawn = Some(joined.unwrap_or(other.log.history))
+                .filter(|it| it.random_half() != RandomHalf::NONE);
             let follows = (rules.may_follow)(is_bound, drawn, node.history());
             followers |= Set::from(follows) << peer;
         }
@@ -376,19 +380,24 @@ fn hears(rules: &Rules, world: &World, own: usize, peer: usize) -> bool {
 
 /// The directory that `own` has met for the peer's id, and its `joined`, after the two have
 /// connected.
-fn on_connect(rules: &Rules, world: &World, own: usize, peer: usize) -> (Option<u8>, Option<u64>) {
+fn on_connect(
+    rules: &Rules,
+    world: &World,
+    own: usize,
+    peer: usize,
+) -> (Option<u8>, Option<HistoryId>) {
     let (node, other) = (&world.disks[own], &world.disks[peer]);
     let (mut met, mut joined) = (node.met[other.id as usize], node.joined);
     if node.records_peers() && rules.admission(world, own, peer) == Some(Admission::Admitted) {
         met = Some(other.original);
     }
-    if joined == Some(0)
+    if joined == Some(HistoryId::NONE)
         && !other.history().is_tentative
         && other.slot_of(node) != Slot::None
         && hears(rules, world, own, peer)
         && hears(rules, world, peer, own)
     {
-        joined = Some(other.history().number);
+        joined = Some(other.history().id);
     }
     (met, joined)
 }
@@ -404,7 +413,7 @@ fn replicate(world: &mut World, leader: usize, to: Set, commits: bool) {
     // A term-start entry changes the order of the logs only if another one is ahead.
     if log.version == 0
         || world.select(|_, disk| {
-            disk.log.version > log.version && disk.log.number as u32 == log.number as u32
+            disk.log.version > log.version && disk.log.history.has_same_list(log.history)
         }) != 0
     {
         log.version = world.draw();
@@ -422,12 +431,12 @@ fn replicate(world: &mut World, leader: usize, to: Set, commits: bool) {
     );
     for at in each(to | 1 << leader) {
         let disk = &mut world.disks[at];
-        let keeps_seats = log.is_seated() && disk.log.number == log.number;
+        let keeps_seats = log.is_seated() && disk.log.history == log.history;
         disk.knows_seats = knows_seats || disk.knows_seats && keeps_seats;
         disk.log = log;
         disk.replaces &= !disk.knows_seats;
-        if disk.joined == Some(0) && !history.is_tentative {
-            disk.joined = Some(history.number);
+        if disk.joined == Some(HistoryId::NONE) && !history.is_tentative {
+            disk.joined = Some(history.id);
         }
         if !disk.records_peers() {
             disk.met = [None; MAX_NODES];
@@ -441,7 +450,7 @@ fn append(world: &mut World, leader: usize, entry: Entry) {
     match entry {
         Entry::Seats => {
             if node.history().is_tentative {
-                node.log.number = History::drawn(node.log.number, node.log.version.into());
+                node.log.history = node.log.history.with_random_half(node.log.version.into());
             }
             for (slot, holder) in node.log.slots.iter_mut().zip(first_holders(world, leader)) {
                 if slot.votes() {

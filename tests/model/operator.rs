@@ -1,5 +1,7 @@
 //! The moves of an operator who errs, and of one who obeys the first advice.
 
+use storage::HistoryId;
+
 use crate::nodes::Leader;
 use crate::rules::are_in_reach;
 use crate::world::{
@@ -7,7 +9,7 @@ use crate::world::{
     subsets,
 };
 
-const BACKUP_NUMBER: u64 = 0xbac << 48 | 2;
+const BACKUP: HistoryId = HistoryId(0xbac << 48 | 2);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Move {
@@ -156,7 +158,7 @@ pub fn errors(world: &World) -> Vec<Move> {
 fn further_skips(world: &World) -> impl Iterator<Item = Move> {
     let skipping = world.select(|_, disk| disk.skips());
     let is_due = |_, disk: &Disk| {
-        each(skipping).any(|at| world.disks[at].log.number == disk.log.number)
+        each(skipping).any(|at| world.disks[at].log.history == disk.log.history)
             && disk.place == Location::Mounted
             && disk.log.commands != 0
     };
@@ -191,7 +193,7 @@ pub fn advice(world: &World, leader: Option<&Leader>) -> Vec<Move> {
         let node = &world.disks[at];
         volumes
             & world.select(|_, volume| {
-                let is_other = volume.log.is_seated() && volume.log.number != node.log.number;
+                let is_other = volume.log.is_seated() && volume.log.history != node.log.history;
                 volume.id != node.id && node.log.names(volume) && !is_other
             })
     };
@@ -218,7 +220,7 @@ pub fn advice(world: &World, leader: Option<&Leader>) -> Vec<Move> {
     if let Some(leader) = leader {
         let members = leader.followers | 1 << leader.at;
         let is_refused = |at: usize, disk: &Disk| {
-            let has_group = disk.log.version != 0 || disk.joined.is_some_and(|it| it != 0);
+            let has_group = disk.log.version != 0 || disk.joined.is_some_and(HistoryId::is_some);
             let is_met = each(members).any(|member| are_in_reach(&world.disks[member], disk));
             has_group && is_met && members & 1 << at == 0
         };
@@ -273,14 +275,14 @@ pub fn make(world: &mut World, action: Move) {
             let disk = &mut world.disks[at];
             disk.is_alone = true;
             disk.log = Log {
-                number: 8 + u64::from(disk.id),
+                history: HistoryId(8 + u64::from(disk.id)),
                 ..Log::NONE
             };
             disk.log.slots[disk.id as usize] = Slot::Founder;
         }
         Move::Mistype { disk, voters } => {
             let log = &mut world.disks[disk].log;
-            log.number = 32 + u64::from(voters);
+            log.history = HistoryId(32 + u64::from(voters));
             for id in (0..node_count).filter(|id| voters & 1 << id == 0) {
                 log.slots[id] = Slot::Learner;
             }
@@ -298,7 +300,7 @@ pub fn make(world: &mut World, action: Move) {
                 let mut disk = successor(world, at);
                 disk.log = Log {
                     version,
-                    number: BACKUP_NUMBER,
+                    history: BACKUP,
                     commands,
                     is_restored: true,
                     ..disk.log
@@ -311,12 +313,12 @@ pub fn make(world: &mut World, action: Move) {
         Move::Reset(at) => {
             let version = world.draw();
             let disk = &mut world.disks[at];
-            let number = disk.log.number + (1 << 24) + (u64::from(version) << 8);
+            let history = HistoryId(disk.log.history.0 + (1 << 24) + (u64::from(version) << 8));
             disk.ancestors.rotate_right(1);
-            disk.ancestors[0] = disk.log.number;
+            disk.ancestors[0] = disk.log.history;
             disk.log = Log {
                 version,
-                number,
+                history,
                 commands: disk.log.commands,
                 has_housekeeping: disk.log.has_housekeeping,
                 ..Log::NONE
@@ -324,7 +326,7 @@ pub fn make(world: &mut World, action: Move) {
             disk.log.slots[disk.id as usize] = Slot::Held(disk.original);
             disk.log.addresses[disk.id as usize] = disk.address;
             disk.has_skipped = false;
-            disk.joined = disk.joined.and(Some(number));
+            disk.joined = disk.joined.and(Some(history));
             (disk.knows_seats, disk.met) = (true, [None; MAX_NODES]);
         }
         Move::Resume(at) => world.disks[at].stop = None,
@@ -359,10 +361,10 @@ fn successor(world: &World, at: usize) -> Disk {
 /// The history may add one more command afterwards, by which the two directories can come to
 /// differ.
 fn copy(world: &mut World, at: usize, twin: Twin) {
-    let number = world.disks[at].log.number;
+    let history = world.disks[at].log.history;
     let stored = world.disks.iter_mut().map(|disk| &mut disk.log);
     for log in stored.chain(world.committed.iter_mut().map(|it| &mut it.log)) {
-        log.is_full &= log.number != number;
+        log.is_full &= log.history != history;
     }
     let mut disk = Disk {
         twin,
@@ -396,7 +398,7 @@ fn relocate(world: &mut World, disks: Set, relists: bool) {
 fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
     let mut earlier = Log {
         version: world.draw(),
-        number: 0xf0e << 48 | u64::from(FOREIGN_LIST),
+        history: HistoryId(0xf0e << 48 | FOREIGN_LIST.0),
         addresses: [Address::Foreign; MAX_NODES],
         commands: world.new_command(),
         is_full: true,
@@ -420,7 +422,7 @@ fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
             world.disks.push(Disk {
                 address: Address::Foreign,
                 list: log.addresses,
-                joined: (id == reused).then_some(log.number),
+                joined: (id == reused).then_some(log.history),
                 log,
                 knows_seats: true,
                 ..world.founder(id)

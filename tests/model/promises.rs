@@ -16,7 +16,7 @@ const MAX_ADVICE_COUNT: usize = 12;
 pub fn keeps_commands(before: &World, after: &World) -> Result<(), String> {
     for (at, (old, new)) in before.disks.iter().zip(&after.disks).enumerate() {
         // A reset on a copy may acknowledge an entry that the original's history has not committed.
-        let own = before.committed(old.log.number);
+        let own = before.committed(old.log.history);
         let foreign = own.map_or(0, |it| !it.log.commands) & after.stored();
         if old.log.commands & before.acknowledged & !foreign & !new.log.commands != 0 {
             return Err(format!("directory {at} has lost an acknowledged command"));
@@ -24,7 +24,7 @@ pub fn keeps_commands(before: &World, after: &World) -> Result<(), String> {
     }
     for old in &before.committed {
         if after
-            .committed(old.log.number)
+            .committed(old.log.history)
             .is_some_and(|new| old.log.commands & !new.log.commands != 0)
         {
             return Err("a history has committed a log without an acknowledged command".into());
@@ -41,12 +41,12 @@ pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), S
     };
     for (at, rival) in [(a, b), (b, a)] {
         let disk = &before.disks[at];
-        let Some(group) = before.committed(disk.log.number) else {
+        let Some(group) = before.committed(disk.log.history) else {
             continue;
         };
         let has_stopped = !after.disks[at].runs() || after.disks[at].log != disk.log;
         let is_ordered = group.holders & 1 << rival != 0
-            && before.disks[rival].ancestors.contains(&group.log.number);
+            && before.disks[rival].ancestors.contains(&group.log.history);
         if has_stopped && is_settled(&group.log) && holds_seat(disk, &group.log) && !is_ordered {
             return Err(format!(
                 "directory {rival} has stopped {at}, which holds a seat of a settled group"
@@ -105,7 +105,10 @@ pub fn copies_do_not_split(world: &World, leaders: &[Leader]) -> Result<(), Stri
     for leader in serving(world, leaders) {
         let log = &world.disks[leader.at].log;
         let lacks = |last: &Log| log.version < last.version || last.commands & !log.commands != 0;
-        if world.committed(log.number).is_some_and(|it| lacks(&it.log)) {
+        if world
+            .committed(log.history)
+            .is_some_and(|it| lacks(&it.log))
+        {
             return Err(format!(
                 "directory {} can commit a second log in its history",
                 leader.at
@@ -121,7 +124,7 @@ pub fn both_refuse(rules: &Rules, world: &World) -> Result<(), String> {
     let founded = world.select(|_, disk| disk.runs() && disk.knows_seats);
     for (own, peer) in each(founded).flat_map(|own| each(founded).map(move |peer| (own, peer))) {
         let (node, other) = (&world.disks[own], &world.disks[peer]);
-        let differ = node.log.number != other.log.number || node.skips() != other.skips();
+        let differ = node.log.history != other.log.history || node.skips() != other.skips();
         if differ && are_in_reach(node, other) && rules.admission(world, own, peer).is_some() {
             return Err(format!(
                 "directory {own} takes {peer} for a node of its own history"
@@ -140,8 +143,8 @@ pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
         let node = &world.disks[leader.at];
         for (at, other) in world.disks.iter().enumerate() {
             // A reset is the operator's order to serve in place of the earlier history.
-            let is_own =
-                other.log.number == node.log.number || node.ancestors.contains(&other.log.number);
+            let is_own = other.log.history == node.log.history
+                || node.ancestors.contains(&other.log.history);
             if is_own || !other.runs() || other.log.commands == 0 || !are_in_reach(node, other) {
                 continue;
             }
@@ -149,7 +152,7 @@ pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
             let is_led = leaders
                 .iter()
                 .any(|it| (it.followers | 1 << it.at) & 1 << at != 0);
-            let is_sibling = node.ancestors[0] != 0 && node.ancestors[0] == other.ancestors[0];
+            let is_sibling = node.ancestors[0].is_some() && node.ancestors[0] == other.ancestors[0];
             let lists = !node.is_alone && node.list[other.id as usize] == other.address;
             let fault = if node.log.commands == 0
                 && (has_seat_for(node, other) || has_seat_for(other, node))
@@ -214,7 +217,7 @@ fn has_one_history(world: &World, leaders: &[Leader]) -> Result<(), String> {
     for first in serving(world, leaders) {
         for second in serving(world, leaders) {
             let (a, b) = (&world.disks[first.at], &world.disks[second.at]);
-            if a.log.number != b.log.number && are_in_reach(a, b) {
+            if a.log.history != b.log.history && are_in_reach(a, b) {
                 return Err(format!(
                     "directories {} and {} both serve",
                     first.at, second.at
@@ -253,5 +256,5 @@ fn is_settled(log: &Log) -> bool {
 
 /// Whether the directory holds a seat of this committed log, and has that seat in its own log.
 fn holds_seat(disk: &Disk, group: &Log) -> bool {
-    group.names(disk) && disk.log.number == group.number && disk.log.names(disk)
+    group.names(disk) && disk.log.history == group.history && disk.log.names(disk)
 }

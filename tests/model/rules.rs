@@ -1,18 +1,20 @@
 //! Gathers the inputs of the product's rules from the model's state, as `flow/network` does from a
 //! node's.
 
+use storage::{HistoryId, Incarnation};
+
 use crate::life_cycle::{
     self, Admission, Ancestry, Directory, History, Known, Meeting, Place, Relation, Side, Verdict,
 };
 use crate::world::{
-    Address, Disk, FOREIGN_LIST, Location, MAX_ANCESTORS, SKIP, Slot, World, incarnation,
+    Address, Disk, FOREIGN_LIST, Location, MAX_ANCESTORS, Slot, World, incarnation,
 };
 
 /// The rules that a test can break.
 #[derive(Clone, Copy)]
 pub struct Rules {
     pub fits: fn(History, History) -> bool,
-    pub may_follow: fn(bool, Option<u64>, History) -> bool,
+    pub may_follow: fn(bool, Option<HistoryId>, History) -> bool,
     pub admit: fn(&Known, &Directory) -> Admission,
     pub judge: fn(&Meeting) -> Option<Verdict>,
     pub is_empty_voter: fn(bool, bool) -> bool,
@@ -49,8 +51,8 @@ impl Rules {
         let logged = (slot != Slot::None).then_some(node.log.addresses[id]);
         let known = Known {
             seat: slot.seat(),
-            met: node.met[id].map_or(0, incarnation),
-            has_members: node.log.number != 0,
+            met: node.met[id].map_or(Incarnation::NONE, incarnation),
+            has_members: node.log.history.is_some(),
             is_restored: node.log.is_restored,
             is_pair: slot.votes() && node.slot_of(node).votes() && node.log.voter_count() == 2,
             address: logged
@@ -120,16 +122,16 @@ fn checksum(address: Address) -> u32 {
 
 /// A node that waits turns to the cluster that it meets.
 fn are_of_one_cluster(a: &Disk, b: &Disk) -> bool {
-    let numbers = [a, b].map(|disk| disk.history().number & !SKIP);
-    let [first, second] = numbers.map(|number| number as u32 == FOREIGN_LIST);
-    first == second || numbers.contains(&0)
+    let histories = [a, b].map(Disk::unskipped_history);
+    let [first, second] = histories.map(|it| it.has_same_list(FOREIGN_LIST));
+    first == second || histories.contains(&HistoryId::NONE)
 }
 
 fn ancestry(node: &Disk, other: &Disk) -> Ancestry {
     let [(ours, our_len), (theirs, their_len)] = [node, other].map(|disk| {
-        let mut lineage = [disk.history().number & !SKIP; 1 + MAX_ANCESTORS];
+        let mut lineage = [disk.unskipped_history(); 1 + MAX_ANCESTORS];
         lineage[1..].copy_from_slice(&disk.ancestors);
-        let count = disk.ancestors.iter().take_while(|it| **it != 0).count();
+        let count = disk.ancestors.iter().take_while(|it| it.is_some()).count();
         (lineage, 1 + count)
     });
     if are_of_one_cluster(node, other) {

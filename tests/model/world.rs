@@ -4,14 +4,16 @@
 //! A machine is an id and an [`Address`]. A directory is known by its index. Its `original` is the
 //! index of the directory that it was copied from, or its own, and gives its incarnation.
 
+use storage::{HistoryId, Incarnation};
+
 use crate::life_cycle::{Cause, History, Seat};
 
 pub const MAX_NODES: usize = 5;
 /// The number of founders with the correct list. Other lists and the backup have other numbers
 /// below 256.
-pub const CORRECT_LIST: u64 = 1;
-/// The low half of the second cluster's number.
-pub const FOREIGN_LIST: u32 = 3;
+pub const CORRECT_LIST: HistoryId = HistoryId(1);
+/// The list half of the second cluster's history id.
+pub const FOREIGN_LIST: HistoryId = HistoryId(3);
 /// The bit by which a skipped command changes a number.
 pub const SKIP: u64 = 1 << 7;
 /// The original of a directory that was lost before the model began.
@@ -61,7 +63,7 @@ pub struct Log {
     /// Stands for the last term and index: a greater version is more up to date. 0: the log is
     /// empty.
     pub version: u16,
-    pub number: u64,
+    pub history: HistoryId,
     pub slots: [Slot; MAX_NODES],
     pub addresses: [Address; MAX_NODES],
     /// The ids that the last entry moves, until the holder of this log learns of its commit.
@@ -101,7 +103,7 @@ pub struct Disk {
     pub is_alone: bool,
     pub replaces: bool,
     /// The node has given up founding, and has this number.
-    pub joined: Option<u64>,
+    pub joined: Option<HistoryId>,
     pub log: Log,
     /// The node knows that the seats are committed.
     pub knows_seats: bool,
@@ -110,7 +112,7 @@ pub struct Disk {
     /// The operator has skipped a command on this directory.
     pub has_skipped: bool,
     /// The histories from which this directory was reset, the parent first. The rest is 0.
-    pub ancestors: [u64; MAX_ANCESTORS],
+    pub ancestors: [HistoryId; MAX_ANCESTORS],
 }
 
 /// The last committed log of a history that has seats.
@@ -159,7 +161,7 @@ impl Slot {
 impl Log {
     pub const NONE: Self = Self {
         version: 0,
-        number: 0,
+        history: HistoryId::NONE,
         slots: [Slot::None; MAX_NODES],
         addresses: [Address::Home; MAX_NODES],
         moving: 0,
@@ -204,14 +206,19 @@ impl Disk {
     pub fn history(&self) -> History {
         let skip = if self.has_skipped { SKIP } else { 0 };
         History {
-            number: self.joined.unwrap_or(self.log.number) | skip,
+            id: HistoryId(self.joined.unwrap_or(self.log.history).0 | skip),
             is_tentative: self.joined.is_none() && !self.log.has_commands() && !self.knows_seats,
         }
     }
 
+    /// The history id without the skipped command.
+    pub fn unskipped_history(&self) -> HistoryId {
+        HistoryId(self.history().id.0 & !SKIP)
+    }
+
     /// Whether the operator has skipped a command here, or in the group that the node has joined.
     pub fn skips(&self) -> bool {
-        self.history().number & SKIP != 0
+        self.history().id.0 & SKIP != 0
     }
 
     pub fn is_started(&self) -> bool {
@@ -252,7 +259,7 @@ impl World {
     /// The next directory: an empty one, started with the correct list.
     pub fn founder(&self, id: u8) -> Disk {
         let mut log = Log {
-            number: CORRECT_LIST,
+            history: CORRECT_LIST,
             ..Log::NONE
         };
         log.slots[..self.node_count].fill(Slot::Learner);
@@ -272,7 +279,7 @@ impl World {
             met: [None; MAX_NODES],
             stop: None,
             has_skipped: false,
-            ancestors: [0; MAX_ANCESTORS],
+            ancestors: [HistoryId::NONE; MAX_ANCESTORS],
         }
     }
 
@@ -297,15 +304,15 @@ impl World {
         each(disks).fold(0, |ids, at| ids | 1 << self.disks[at].id)
     }
 
-    pub fn committed(&self, number: u64) -> Option<&Committed> {
-        self.committed.iter().find(|it| it.log.number == number)
+    pub fn committed(&self, history: HistoryId) -> Option<&Committed> {
+        self.committed.iter().find(|it| it.log.history == history)
     }
 
     pub fn commit(&mut self, log: Log) {
-        let earlier = self.committed(log.number).map_or(0, |it| it.holders);
+        let earlier = self.committed(log.history).map_or(0, |it| it.holders);
         let holders = earlier | self.select(|_, disk| log.seats(disk));
         self.acknowledged |= log.commands;
-        self.committed.retain(|it| it.log.number != log.number);
+        self.committed.retain(|it| it.log.history != log.history);
         self.committed.push(Committed { log, holders });
     }
 
@@ -315,7 +322,7 @@ impl World {
         if let Some(last) = self
             .committed
             .iter_mut()
-            .find(|it| it.log.number == log.number)
+            .find(|it| it.log.history == log.history)
         {
             last.holders |= holders;
         }
@@ -336,8 +343,8 @@ impl World {
     }
 }
 
-pub fn incarnation(original: u8) -> u64 {
-    u64::from(original) + 1
+pub fn incarnation(original: u8) -> Incarnation {
+    Incarnation(u64::from(original) + 1)
 }
 
 pub fn each(mut set: Set) -> impl Iterator<Item = usize> {

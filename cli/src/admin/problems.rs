@@ -102,10 +102,10 @@ pub(super) fn hidden_leader(survey: &Survey, group: u32) -> Option<&'static str>
 fn of_group(survey: &Survey, group: u32, mut say: impl FnMut(String)) {
     // An empty directory is no second group.
     let mut foundings = survey.foundings(group);
-    foundings.retain(|founding, _| {
+    foundings.retain(|history, _| {
         survey
             .group(group)
-            .any(|(_, report)| report.founding == *founding && report.last > 0)
+            .any(|(_, report)| report.founding == *history && report.last > 0)
     });
     if survey.leader(group).is_none() {
         let none = format!("group {group} has no leader among these nodes");

@@ -15,6 +15,7 @@ use ringraft::admin::{
     AdminError, Answer, Command, GroupReport, HostState, Hosts, Request, Survey,
 };
 use serde_json::{Value, json};
+use storage::HistoryId;
 
 use super::census::{self, Census};
 use super::consent::Consent;
@@ -158,7 +159,8 @@ impl<'a> Job<'a> {
         }
         let refused =
             |why| AdminError::Refused(format!("group {group} {why}. Nothing was changed"));
-        let halves = BTreeSet::from_iter(replicas().map(|(_, it)| it.history().map(|it| it >> 32)));
+        let halves =
+            BTreeSet::from_iter(replicas().map(|(_, it)| it.history().map(HistoryId::random_half)));
         if halves.len() > 1 {
             return Err(refused("has two histories; see `status`"));
         }

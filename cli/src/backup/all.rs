@@ -243,7 +243,7 @@ fn is_current(backup: &Backup, group: u32, survey: &Survey) -> bool {
     let Some(leader) = settled_leader(survey, group) else {
         return false;
     };
-    let history = Some(backup.last.membership.founding);
+    let history = Some(backup.last.membership.history);
     let voters = leader.members.list.iter().filter(|it| it.votes);
     let reports = voters
         .clone()
@@ -267,7 +267,7 @@ fn set_aside(file: &Path) -> io::Result<()> {
         return Ok(());
     }
     let mark = Backup::open(file).map_or("damaged".into(), |old| {
-        format!("{:x}-{}", old.last.membership.founding, old.last.index)
+        format!("{:x}-{}", old.last.membership.history, old.last.index)
     });
     fs::rename(file, file.with_extension(format!("{mark}.outdated")))
 }
@@ -286,7 +286,7 @@ fn remove_outdated(
         let (group, (history, index)) = (group.parse().ok()?, mark.split_once('-')?);
         let last = &made.get(&group).filter(|_| !stale.contains(&group))?.last;
         let is_later = index.parse::<u64>().ok()? <= last.index;
-        Some(is_later && history == format!("{:x}", last.membership.founding))
+        Some(is_later && history == format!("{:x}", last.membership.history))
     };
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();

@@ -85,9 +85,9 @@ impl Model {
             for member @ (_, report) in part.group(group) {
                 histories.entry(&report.founding).or_default().push(member);
             }
-            for (founding, members) in histories {
+            for (history, members) in histories {
                 let committed = members.iter().map(|(_, report)| report.committed).max();
-                let rate = self.rate((group, founding.into()), at, committed.unwrap_or(0));
+                let rate = self.rate((group, history.into()), at, committed.unwrap_or(0));
                 sum = rate.map(|rate| sum.unwrap_or(0) + rate).or(sum);
                 rows.extend(members.into_iter().map(|(node, report)| Row {
                     node,
@@ -174,10 +174,10 @@ mod tests {
     /// The members of one group, each with its history and its index.
     fn survey(members: [(&str, u64); 5]) -> Survey {
         let mut survey = Survey::default();
-        for (node, (founding, index)) in (1..).zip(members) {
+        for (node, (history, index)) in (1..).zip(members) {
             let mut report = GroupReport::default();
             (report.last, report.committed, report.applied) = (index, index, index);
-            report.founding = founding.into();
+            report.founding = history.into();
             survey.hosts.entry(node).or_default().groups.push(report);
         }
         survey

@@ -1,5 +1,7 @@
 //! `backup --data` and `restore`. `services/counter/tests/it/runbook.rs` runs them with a cluster.
 
+use storage::Proposer;
+
 use super::*;
 
 pub(super) const NEW: &str = "1=10.0.1.1:7100,2=10.0.1.2:7100";
@@ -189,7 +191,7 @@ fn the_data_directory_of_a_zookeeper_server_is_named_as_in_its_configuration() {
         index: 1,
         term: 1,
         time_us: 7,
-        proposer: 2,
+        proposer: Proposer(2),
         token: 1,
         kind: 1,
     };

@@ -27,8 +27,8 @@ use ringraft::NodeId;
 use serde_json::Value;
 use storage::record::{self, Header};
 use storage::{
-    Disk, HostDirectory, HostIdentity, Log, MachineFormat, Member, Membership, Options, Recovered,
-    SnapshotMeta, StorageError, Vote,
+    Disk, HistoryId, HostDirectory, HostIdentity, Incarnation, Log, MachineFormat, Member,
+    Membership, Mismatch, Options, Proposer, Recovered, SnapshotMeta, StorageError, Vote,
 };
 
 const RECORDS: u64 = 60;
@@ -53,12 +53,17 @@ fn options() -> Options {
 }
 
 fn alone() -> Membership {
-    Membership::new(0xF0, 0, vec![Member::voter(NodeId(2), "n2:7100")]).expect("valid")
+    Membership::new(
+        HistoryId(0xF0),
+        0,
+        vec![Member::voter(NodeId(2), "n2:7100")],
+    )
+    .expect("valid")
 }
 
 fn three() -> Membership {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
-    Membership::new(0xF3, 0, members.collect()).expect("valid")
+    Membership::new(HistoryId(0xF3), 0, members.collect()).expect("valid")
 }
 
 impl Node {
@@ -81,7 +86,10 @@ impl Node {
         let (mut log, _) = node.open(options).expect("a new log");
         let mut peers = log.known_peers();
         peers
-            .record(&[(NodeId(1), 0x11), (NodeId(3), 0x33)])
+            .record(&[
+                (NodeId(1), Incarnation(0x11)),
+                (NodeId(3), Incarnation(0x33)),
+            ])
             .expect("written");
         for index in 1..=RECORDS {
             let term = if index <= 10 { 1 } else { 2 };
@@ -89,7 +97,7 @@ impl Node {
                 index,
                 term,
                 time_us: 7,
-                proposer: 2,
+                proposer: Proposer(2),
                 token: index,
                 kind: 1,
             };
@@ -517,12 +525,15 @@ fn repair_can_forget_a_data_loss() {
 #[test]
 fn repair_ends_an_exclusion_unless_the_node_has_diverged() {
     use storage::ExclusionCause::{Diverged, SeatTaken};
-    for (cause, stays) in [(SeatTaken, false), (Diverged, true)] {
+    for (cause, mismatch, stays) in [
+        (SeatTaken, Mismatch::Directory(Incarnation(5)), false),
+        (Diverged, Mismatch::Entry(5), true),
+    ] {
         let node = Node::new();
         let (log, recovered) = node.open(options()).expect("it opens");
         let exclusion = storage::Exclusion {
             by: NodeId(2),
-            known: 5,
+            mismatch,
             incarnation: recovered.identity.incarnation,
         };
         log.life_cycle_files()
@@ -594,7 +605,7 @@ fn repair_can_make_a_node_the_only_member() {
     let says = "members since index 61, by a reset: 2 (n2:7100";
     assert!(info.contains(says), "{info}");
     assert_eq!((in_force.index, log.last(), found.vote.term), (61, 61, 3));
-    assert_eq!(log.known_peers().founding(), in_force.founding);
+    assert_eq!(log.known_peers().history(), in_force.history);
     drop(log);
     assert!(node.text(confirmed, 0).contains("the only voter already"));
 }
@@ -621,7 +632,7 @@ fn a_node_that_is_no_measure_for_its_group_is_not_made_the_only_member() {
         index: RECORDS + 1,
         term: 2,
         time_us: 7,
-        proposer: 1,
+        proposer: Proposer(1),
         token: 0,
         kind: record::KIND_MEMBERSHIP,
     };
@@ -629,7 +640,7 @@ fn a_node_that_is_no_measure_for_its_group_is_not_made_the_only_member() {
         Member::voter(NodeId(1), "n1:7100"),
         Member::voter(NodeId(3), "n3:7100"),
     ];
-    let others = Membership::new(0xF3, header.index, others).expect("valid");
+    let others = Membership::new(HistoryId(0xF3), header.index, others).expect("valid");
     let mut batch = Vec::new();
     record::encode_into(&mut batch, &header, &others.encode());
     log.append(&batch, header.index, header.index)

@@ -9,6 +9,8 @@
 //! Two restores of the same backup may have the same numbers. The stamp in a position tells them
 //! apart (`reader.rs`).
 
+use storage::HistoryId;
+
 use crate::flow::links::shared::Shared;
 
 /// The name of a history: a hash of each of its two numbers. Neither hash is 0.
@@ -27,16 +29,13 @@ impl HistoryName {
             return None;
         }
         let group = u64::from(shared.network.generation()) << 32 | u64::from(shared.identity.group);
-        let hash = |number: u64| {
-            let fields = [shared.network.cluster(), group, number].map(u64::to_le_bytes);
+        let hash = |history: HistoryId| {
+            let fields = [shared.network.cluster(), group, history.0].map(u64::to_le_bytes);
             crc32c::crc32c(fields.as_flattened()).max(1)
         };
-        let announced = life.number();
-        let logged = match shared.report.members.get().founding {
-            0 => announced,
-            logged => logged,
-        };
-        (announced != 0).then(|| Self {
+        let announced = life.history();
+        let logged = shared.report.members.get().history.or(announced);
+        announced.is_some().then(|| Self {
             announced: hash(announced),
             logged: hash(logged),
         })

@@ -1,6 +1,7 @@
 //! Passes the inputs of the network and transfer stages to the core: rings 6, 7 and 13.
 
 use ringbuf::Take;
+use storage::Incarnation;
 
 use crate::config::group::is_restored;
 use crate::event::public_index;
@@ -86,8 +87,8 @@ impl Engine {
             PeerEvent::Undecided { until_us } => {
                 self.step(now_us, |core, _| core.set_undecided(until_us));
             }
-            PeerEvent::KeepsNumber => {
-                self.notify(Event::PeerKeepsNumber);
+            PeerEvent::KeepsHistory => {
+                self.notify(Event::PeerKeepsHistory);
                 self.follow_life_cycle();
             }
             PeerEvent::Reset | PeerEvent::MemberStatus => self.follow_life_cycle(),
@@ -159,7 +160,13 @@ impl Engine {
         );
     }
 
-    fn on_peer_up(&mut self, now_us: u64, peer: NodeId, incarnation: u64, has_joined: bool) {
+    fn on_peer_up(
+        &mut self,
+        now_us: u64,
+        peer: NodeId,
+        incarnation: Incarnation,
+        has_joined: bool,
+    ) {
         self.forget_former_peers();
         self.events.peer_up(peer);
         self.sampler.expedite();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use storage::{Author, Dir, Member, Membership};
+use storage::{Author, Dir, HistoryId, Member, Membership};
 
 use crate::error::ChangeError;
 use crate::event::public_index;
@@ -81,7 +81,7 @@ impl Engine {
             is_member: is_in_force && !core.is_excluded() && !shared.consensus.is_removed(),
             is_excluded: core.is_excluded(),
             is_stopping: shared.stop() != Stop::No,
-            random: shared.identity.proposer ^ core.term(),
+            random: shared.identity.proposer.0 ^ core.term(),
             met: &self.met,
             levels: &shared.network.levels,
             published: &shared.life_cycle,
@@ -155,8 +155,8 @@ impl Engine {
         }
         let outcome = match action {
             None => None,
-            Some(Action::ResetMembers { number, token }) => {
-                self.reset_members(now_us, number, token);
+            Some(Action::ResetMembers { history, token }) => {
+                self.reset_members(now_us, history, token);
                 None
             }
             Some(Action::WaitToJoin) => {
@@ -210,7 +210,7 @@ impl Engine {
         reason: &str,
     ) -> Result<(), String> {
         let (node, group) = self.shared.ids();
-        let target = Membership::new(0, public_index(&self.membership()), members);
+        let target = Membership::new(HistoryId::NONE, public_index(&self.membership()), members);
         let target = target.map_err(|error| error.to_string())?;
         match self.begin_change(now_us, Token(0), &target, author) {
             Ok(()) => tracing::info!(

@@ -212,7 +212,7 @@ impl Engine {
     /// A monotonic time, shifted by a random number of this process, so that an answer to an
     /// earlier process does not fit.
     fn time_token(&self, now_us: u64) -> u64 {
-        now_us.wrapping_add(self.shared.identity.proposer << 32)
+        self.shared.identity.proposer.scramble(now_us)
     }
 
     /// Answers a question for the time, or takes an answer.

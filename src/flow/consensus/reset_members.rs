@@ -9,7 +9,7 @@
 //! ```text
 //!  consensus                               network                            transfer
 //!    │  takes nothing from peers any more    │                                    │
-//!    │  Reset {founding}                     │                                    │
+//!    │  Reset {history}                      │                                    │
 //!    ├──────────────────────────────────────▶│  refuses the old group             │
 //!    │                                       ├───────────────────────────────────▶│ writes the file `peers`,
 //!    │  Reset, on both rings                 │◀───────────────────────────────────┤ drops a snapshot in transfer
@@ -22,7 +22,7 @@
 
 use std::sync::Arc;
 
-use storage::Membership;
+use storage::HistoryId;
 
 use crate::error::ResetError;
 use crate::flow::consensus::Engine;
@@ -56,17 +56,10 @@ impl Engine {
             "members are being reset: this node goes on alone, and refuses the others from now on; before: {members}"
         );
         self.shared.requests.table.sent(token, self.core.term());
-        let before = self.shared.life_cycle.number();
-        // The proposer has the random number of this process in its low half.
-        let founding = Membership::founding_after_reset(
-            before,
-            self.shared.identity.proposer << 32 ^ now_us << 42,
-        );
-        self.notify(Event::Leaving(Departure::Reset {
-            number: founding,
-            token,
-        }));
-        self.order(Order::Reset { founding });
+        let before = self.shared.life_cycle.history();
+        let history = before.after_reset_by(self.shared.identity.proposer, now_us);
+        self.notify(Event::Leaving(Departure::Reset { history, token }));
+        self.order(Order::Reset { history });
     }
 
     /// A peer with history outranks this node.
@@ -102,7 +95,7 @@ impl Engine {
     }
 
     /// Makes this node the only member, once no message of a former peer is left.
-    pub(super) fn reset_members(&mut self, now_us: u64, founding: u64, token: Token) {
+    pub(super) fn reset_members(&mut self, now_us: u64, history: HistoryId, token: Token) {
         // A snapshot of the former leader may have been installed meanwhile.
         if let Err(refused) = self.check_reset(now_us) {
             let failure = Failure::NotReset(refused);
@@ -116,7 +109,7 @@ impl Engine {
         self.shared.requests.table.sent(token, self.core.term());
         let (own, index) = (self.life_cycle.own(), self.core.last_index() + 1);
         let members = self.membership();
-        let alone = members.reduced_to(own.id, own.incarnation, founding, index);
+        let alone = members.reduced_to(own.id, own.incarnation, history, index);
         let alone = alone.expect("it is a member, as checked above");
         self.encode_membership(alone, token);
         self.append_batch(now_us, index, |core, _| core.reset_members(now_us));

@@ -96,7 +96,7 @@ fn is_as_restored(recovered: &Recovered, memberships: &[Arc<Membership>]) -> boo
 #[cfg(test)]
 mod tests {
     use storage::record::{self, Header};
-    use storage::{Log, Member, Memory, Options};
+    use storage::{HistoryId, Log, Member, Memory, Options, Proposer};
 
     use super::*;
     use crate::entry::{KIND_MEMBERSHIP, KIND_TERM_START};
@@ -121,13 +121,13 @@ mod tests {
             Member::voter(NodeId(1), "n1:1"),
             Member::voter(NodeId(4), "n4:1"),
         ];
-        let members = Membership::new(7, 2, members).expect("two members");
+        let members = Membership::new(HistoryId(7), 2, members).expect("two members");
         let mut records = Vec::new();
         for (index, kind, payload) in [
             (1, KIND_TERM_START, Vec::new()),
             (2, KIND_MEMBERSHIP, members.encode()),
         ] {
-            let (term, time_us, proposer, token) = (1, 0, 0, 0);
+            let (term, time_us, proposer, token) = (1, 0, Proposer::NONE, 0);
             let header = Header {
                 index,
                 term,

@@ -5,7 +5,7 @@
 use std::sync::RwLockReadGuard;
 
 use storage::lock::RwLock;
-use storage::{Member, Membership};
+use storage::{Incarnation, Member, Membership};
 
 use crate::flow::links::writers::NetworkWriter;
 use crate::life_cycle::members::seat_of;
@@ -29,7 +29,7 @@ pub(crate) struct PeerLevels(RwLock<Vec<Announced>>);
 
 impl PeerLevels {
     /// `known`: the peers on disk, each with the incarnation of its directory.
-    pub(crate) fn new(known: &[(NodeId, u64)]) -> Self {
+    pub(crate) fn new(known: &[(NodeId, Incarnation)]) -> Self {
         let unheard = known.iter().map(|&(peer, _)| Announced {
             peer,
             level: None,
@@ -157,14 +157,14 @@ fn connection_of(levels: &[Announced], peer: NodeId) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use storage::Member;
+    use storage::{HistoryId, Member};
 
     use super::*;
 
     #[test]
     fn a_level_is_common_when_every_member_has_announced_it() {
         let members = (1..=3).map(|id| Member::voter(NodeId(id), ""));
-        let members = Membership::new(7, 0, members.collect()).expect("three members");
+        let members = Membership::new(HistoryId(7), 0, members.collect()).expect("three members");
         let levels = PeerLevels::default();
         levels.set(
             &NetworkWriter::default(),
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_is_only_on_disk_or_was_refused_has_not_connected() {
-        let levels = PeerLevels::new(&[(NodeId(2), 20)]);
+        let levels = PeerLevels::new(&[(NodeId(2), Incarnation(20))]);
         levels.set(
             &NetworkWriter::default(),
             NodeId(3),

@@ -217,6 +217,7 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use ringbuf::{Receiver, Waker, ring};
+    use storage::Incarnation;
 
     use super::*;
     use crate::raft::Message;
@@ -297,7 +298,7 @@ mod tests {
         backlog.small(
             NodeId(2),
             PeerEvent::Up {
-                incarnation: 20,
+                incarnation: Incarnation(20),
                 has_joined: false,
                 has_history: false,
             },
@@ -318,7 +319,7 @@ mod tests {
     #[test]
     fn changes_keep_a_bounded_backlog_and_the_last_ones_arrive_in_order() {
         let up = |incarnation| PeerEvent::Up {
-            incarnation,
+            incarnation: Incarnation(incarnation),
             has_joined: false,
             has_history: false,
         };
@@ -328,7 +329,7 @@ mod tests {
                 (1, PeerEvent::Undecided { until_us: round }),
                 (2, up(round)),
                 (2, PeerEvent::MemberStatus),
-                (2, PeerEvent::KeepsNumber),
+                (2, PeerEvent::KeepsHistory),
             ]
         };
         let once = [(3, PeerEvent::Down), (1, PeerEvent::Reset), (4, up(7))];

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use net::{Lane, Refusal, SendError};
-use storage::Membership;
+use storage::{Membership, RandomHalf};
 
 use crate::flow::network::body::Body;
 use crate::life_cycle::admission::interface::{GroupEvent, StatusLink, StatusSender};
@@ -107,7 +107,7 @@ pub(crate) trait Link: StatusLink {
     /// Nothing to do for a link that reaches all nodes.
     fn set_members(&mut self, _group: u32, _members: Arc<Membership>) {}
     /// The history id of the group's first generation has this random half.
-    fn set_random_half(&mut self, _group: u32, _origin: u32) {}
+    fn set_random_half(&mut self, _group: u32, _random_half: RandomHalf) {}
     /// The group appears to the peers as if it had been closed and opened. No `Down` is reported;
     /// each peer that still fits is up again later.
     fn reannounce(&mut self, announcement: Announcement);

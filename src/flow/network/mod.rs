@@ -31,7 +31,7 @@ mod turn;
 use std::sync::Arc;
 
 use ringbuf::{Receiver, RingSet, Sender};
-use storage::{Dir, Membership};
+use storage::{Dir, Incarnation, Membership};
 
 use crate::flow::links::context::Context;
 use crate::flow::links::handoff::peer_files::UpdateRequest;
@@ -158,8 +158,8 @@ impl Network {
     /// history, and a recorded directory. That is the node's own, or this one as its `password`.
     pub(crate) fn knows(&self, peer: NodeId, theirs: &Announcement, password: u64) -> bool {
         let (ours, history) = (self.admission.identity().history, theirs.history);
-        ours.number >> 32 == history.number >> 32
-            && (password == self.announcement.incarnation
+        ours.id.random_half() == history.id.random_half()
+            && (Incarnation(password) == self.announcement.incarnation
                 || self
                     .admission
                     .has_recorded_directory(peer, theirs.incarnation))

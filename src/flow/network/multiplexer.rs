@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use net::{Event, Lane, SendError};
+use storage::HistoryId;
 
 use crate::flow::links::shared::lags::PublishedLags;
 use crate::flow::network::Network;
@@ -150,8 +151,8 @@ impl Multiplexer {
     }
 
     /// Whether a connected peer has announced this history of a group.
-    pub(crate) fn has_announced(&self, peer: NodeId, group: u32, history: u64) -> bool {
-        history != 0 && self.presence.history_of(peer, group) == history
+    pub(crate) fn has_announced(&self, peer: NodeId, group: u32, history: HistoryId) -> bool {
+        history.is_some() && self.presence.history_of(peer, group) == history
     }
 
     /// Whether a frame from an unknown machine shows that its sender is a member of an open group.

@@ -28,6 +28,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
+use storage::HistoryId;
+
 use crate::life_cycle::admission::interface::GroupEvent;
 use crate::life_cycle::rules::Directory;
 use crate::types::NodeId;
@@ -338,11 +340,11 @@ impl Presence {
         group.is_some_and(|group| group.is_up)
     }
 
-    /// The number of the history that the peer has announced for the group, or 0.
-    pub(crate) fn history_of(&self, peer: NodeId, group: u32) -> u64 {
+    /// The history that the peer has announced for the group, if any.
+    pub(crate) fn history_of(&self, peer: NodeId, group: u32) -> HistoryId {
         let known = self.peers.get(&peer).and_then(|it| it.groups.get(&group));
         let theirs = known.and_then(Group::theirs);
-        theirs.map_or(0, |it| it.announcement.history.number)
+        theirs.map_or(HistoryId::NONE, |it| it.announcement.history.id)
     }
 
     /// Whether member statuses of the group may pass to and from the peer. The peer's history is
@@ -464,7 +466,7 @@ impl Group {
     ) {
         let group = ours.announcement.group;
         let is_new = |opening: &Opening| opening.announcement.history.is_tentative;
-        let is_routine = matches!(refusal, GroupRefusal::Founding { .. })
+        let is_routine = matches!(refusal, GroupRefusal::History { .. })
             && self.theirs().is_some_and(|it| is_new(&it) != is_new(ours));
         self.is_refused = true;
         self.update(peer, group, events);
@@ -526,8 +528,8 @@ fn difference(ours: &Announcement, theirs: &Announcement) -> Option<GroupRefusal
     if differ(ours, theirs) {
         return Some(GroupRefusal::Service { ours, theirs });
     }
-    let (ours, theirs) = (histories.0.number, histories.1.number);
-    (!histories.0.fits(histories.1)).then_some(GroupRefusal::Founding { ours, theirs })
+    let (ours, theirs) = (histories.0.id, histories.1.id);
+    (!histories.0.fits(histories.1)).then_some(GroupRefusal::History { ours, theirs })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ringbuf::Sender;
 use storage::log_limiter::LogLimiter;
-use storage::{Membership, record};
+use storage::{Membership, Proposer, record};
 
 use crate::config::group::GroupConfig;
 use crate::entry::KIND_MEMBERSHIP;
@@ -140,9 +140,9 @@ impl Inbound {
     }
 
     /// Passes on the proposals that a follower has forwarded, or refuses them.
-    pub(super) fn on_forward(&mut self, peer: NodeId, term: u64, proposer: u64, body: &[u8]) {
-        let proposing_node = proposer >> 32;
-        if proposing_node != peer.to_u64() {
+    pub(super) fn on_forward(&mut self, peer: NodeId, term: u64, proposer: Proposer, body: &[u8]) {
+        let proposing_node = proposer.node();
+        if proposing_node != peer {
             return self.reject(
                 peer,
                 &format_args!("it forwards proposals of node {proposing_node}"),
@@ -333,6 +333,8 @@ fn membership_in(verified: &[u8], index: u64) -> Result<Arc<Membership>, String>
 
 #[cfg(test)]
 mod tests {
+    use storage::HistoryId;
+
     use super::*;
 
     #[test]
@@ -343,7 +345,7 @@ mod tests {
                 index,
                 term: 2,
                 time_us: 10 * index,
-                proposer: 1,
+                proposer: Proposer(1),
                 token: 0,
                 kind: 1,
             };
@@ -368,7 +370,10 @@ mod tests {
 
     #[test]
     fn an_append_may_begin_inside_a_run_and_ends_with_a_record() {
-        let (mut run, mut writer) = (Vec::new(), storage::entries::EntryWriter::new(4, 2, 0, 1));
+        let (mut run, mut writer) = (
+            Vec::new(),
+            storage::entries::EntryWriter::new(4, 2, 0, Proposer(1)),
+        );
         (4..=6).for_each(|token| writer.push(&mut run, 1, token, b"x"));
         writer.finish(&mut run);
         let is_taken = |body: &[u8], (prev_index, prev_term), last| {
@@ -398,7 +403,7 @@ mod tests {
             index: 4,
             term: 2,
             time_us: 0,
-            proposer: 1,
+            proposer: Proposer(1),
             token: 0,
             kind: KIND_MEMBERSHIP,
         };
@@ -418,7 +423,9 @@ mod tests {
             verify(&mut append, &body, &mut RecordSummary::default())
         };
         let members = vec![storage::Member::voter(NodeId(1), "n1:7100")];
-        let members = Membership::new(7, 4, members).expect("valid").encode();
+        let members = Membership::new(HistoryId(7), 4, members)
+            .expect("valid")
+            .encode();
         assert_eq!(verified(&members), Ok(()));
         let cut = &members[..members.len() - 1];
         let later_version = [&[9, 0], &members[2..]].concat();

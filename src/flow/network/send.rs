@@ -382,7 +382,7 @@ fn send_refusal(
     limit: u64,
     tokens: Pooled,
 ) {
-    let head = wire::forward(term, limit);
+    let head = wire::refused(term, limit);
     // If the refusal is lost, the proposals are answered once the first entry of the next term is
     // applied, or time out.
     let _ = link.send(Outgoing {
@@ -411,7 +411,7 @@ fn refuse(requests: &Requests, body: &[u8], error: SendError) {
 #[cfg(test)]
 mod tests {
     use storage::record::{self, Header};
-    use storage::{Log, Memory, Options};
+    use storage::{Log, Memory, Options, Proposer};
 
     use super::*;
     use crate::entry::KIND_COMMAND;
@@ -454,7 +454,7 @@ mod tests {
                 index,
                 term,
                 time_us: 0,
-                proposer: 0,
+                proposer: Proposer::NONE,
                 token: 0,
                 kind: KIND_COMMAND,
             };

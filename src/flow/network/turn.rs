@@ -9,6 +9,8 @@
 //!
 //! Every other step is rare, and costs a turn only the test of its condition.
 
+use storage::RandomHalf;
+
 use crate::error::Fault;
 use crate::flow::network::Network;
 use crate::flow::network::link::Link;
@@ -100,15 +102,19 @@ impl Network {
     /// Tells the ports and the link the random half of the history id, once that id is final.
     pub(crate) fn publish_random_half(&self, link: &mut impl Link) {
         let identity = self.admission.identity();
-        let is_settled = identity.history.number != 0 && !identity.history.is_tentative;
-        let logged = self.shared.report.members.get().founding;
-        let random_half = if is_settled { (logged >> 32) as u32 } else { 0 };
+        let is_settled = identity.history.id.is_some() && !identity.history.is_tentative;
+        let logged = self.shared.report.members.get().history;
+        let random_half = if is_settled {
+            logged.random_half()
+        } else {
+            RandomHalf::NONE
+        };
         self.shared
             .network
             .set_random_half(&self.writer, random_half);
         // A recreated group has a new random half, so it must not define the cluster's uid: other
         // hosts may have derived their uid from the group's first generation.
-        if random_half != 0 && identity.generation == 0 {
+        if random_half != RandomHalf::NONE && identity.generation == 0 {
             link.set_random_half(self.announcement.group, random_half);
         }
     }

@@ -1,6 +1,6 @@
 //! The questions that the stage asks admission about each frame of a peer.
 
-use crate::config::group::drawn_number;
+use crate::config::group::drawn_history;
 use crate::life_cycle::admission::Admission;
 use crate::life_cycle::rules::History;
 use crate::types::NodeId;
@@ -21,7 +21,7 @@ impl Admission {
         if !counts && !self.peers.is_only_heard(peer) {
             return false;
         }
-        if self.peers.history.number == 0 {
+        if self.peers.history.id.is_none() {
             // The frame is dropped until the joined group is on disk. Digests and the time go to
             // any peer, but all other frames go only to a member.
             if !matches!(
@@ -47,9 +47,9 @@ impl Admission {
         }
         // A node that has joined keeps its history's number, so joining binds the node as commands
         // do.
-        let joined = self.own.has_joined.then_some(self.peers.history.number);
+        let joined = self.own.has_joined.then_some(self.peers.history.id);
         let is_bound = self.shared.life_cycle.flags().has_commands || joined.is_some();
-        let drawn = joined.or_else(|| drawn_number(&self.shared.report.members.get()));
+        let drawn = joined.or_else(|| drawn_history(&self.shared.report.members.get()));
         History::may_follow(is_bound, drawn, theirs)
     }
 

@@ -12,7 +12,7 @@ mod verdicts;
 use std::sync::Arc;
 
 use net::Refusal;
-use storage::{Dir, Membership};
+use storage::{Dir, Incarnation, Membership};
 
 use crate::error::Fault;
 use crate::flow::links::context::Context;
@@ -97,7 +97,7 @@ impl Admission {
             } => self.on_up(tools, peer, directory, level, command_version),
             GroupEvent::Amended { peer, history } => {
                 self.peers.amend(peer, history);
-                self.report_kept_number(tools, peer);
+                self.report_kept_history(tools, peer);
             }
             GroupEvent::Down { peer } => {
                 let (node, group) = self.shared.ids();
@@ -346,7 +346,7 @@ impl Admission {
                 node,
                 group,
                 peer = peer.0,
-                incarnation,
+                incarnation = incarnation.0,
                 "peer has lost its directory and rejoins with a new one: the old one is refused from now on"
             );
         }
@@ -361,7 +361,7 @@ impl Admission {
         }
         self.shared.report.refusals.clear(peer); // From the peer's last connection.
         if self.peers.is_up(peer) {
-            self.report_kept_number(tools, peer);
+            self.report_kept_history(tools, peer);
             self.report_up(tools, peer);
         } else if admission == Some(rules::Admission::Elsewhere) {
             // A leader then sends it no entries, so it learns of its move only after the commit.
@@ -379,12 +379,12 @@ impl Admission {
 
     /// Tells consensus if a peer that is up has settled on this node's number, and the log has no
     /// seats.
-    fn report_kept_number(&self, tools: &mut Tools<'_>, peer: NodeId) {
+    fn report_kept_history(&self, tools: &mut Tools<'_>, peer: NodeId) {
         let (own, theirs) = (self.peers.history, self.peers.directory(peer).history);
-        let is_kept = own.is_tentative && !theirs.is_tentative && own.number == theirs.number;
+        let is_kept = own.is_tentative && !theirs.is_tentative && own.id == theirs.id;
         let lacks_seats = self.has_entries() && self.shared.report.members.get().author().is_none();
         if is_kept && lacks_seats && self.peers.is_up(peer) {
-            tools.report(peer, PeerEvent::KeepsNumber);
+            tools.report(peer, PeerEvent::KeepsHistory);
         }
     }
 
@@ -495,9 +495,10 @@ impl Admission {
     }
 
     /// Whether the peer's seat names this directory, or the peer has connected with it before.
-    pub(crate) fn has_recorded_directory(&self, peer: NodeId, incarnation: u64) -> bool {
+    pub(crate) fn has_recorded_directory(&self, peer: NodeId, incarnation: Incarnation) -> bool {
         let seat = seat_of(&self.shared.report.members.read().members, peer);
-        incarnation != 0 && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
+        incarnation.is_some()
+            && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
     }
 
     /// Whether the members in force contradict the admission of a connected peer.
@@ -537,7 +538,7 @@ impl Admission {
     pub(crate) fn follow_history(&mut self, tools: &mut Tools<'_>) -> bool {
         let has_changed = self.peers.follow(History {
             is_tentative: self.shared.life_cycle.flags().is_tentative,
-            number: self.shared.report.members.get().founding,
+            id: self.shared.report.members.get().history,
         });
         if has_changed {
             self.group_changed(tools);
@@ -547,7 +548,7 @@ impl Admission {
 
     fn group_changed(&mut self, tools: &mut Tools<'_>) {
         let published = &self.shared.life_cycle;
-        published.set_number(tools.writer, self.peers.history.number);
+        published.set_history(tools.writer, self.peers.history.id);
         self.statuses.told = None;
     }
 

@@ -17,7 +17,9 @@
 
 use std::sync::Arc;
 
-use storage::{Exclusion, ExclusionCause, Member, Membership, StorageError};
+use storage::{
+    Exclusion, ExclusionCause, HistoryId, Incarnation, Member, Membership, StorageError,
+};
 
 use crate::config::group::is_restored;
 use crate::flow::links::handoff::peer_files::{NewGroup, Update, UpdateRequest};
@@ -37,7 +39,7 @@ const MAX_FORMER_PEERS: usize = 32;
 struct Peer {
     id: NodeId,
     /// The incarnation by which this node knows the peer; 0 if it has only refused the peer.
-    incarnation: u64,
+    incarnation: Incarnation,
     /// `incarnation` is not on disk yet.
     is_recording: bool,
     /// The directory with which the peer has connected last.
@@ -48,7 +50,7 @@ struct Peer {
 
 impl Peer {
     /// A peer that is not connected.
-    fn new(id: NodeId, incarnation: u64) -> Self {
+    fn new(id: NodeId, incarnation: Incarnation) -> Self {
         Self {
             id,
             incarnation,
@@ -98,7 +100,7 @@ impl Peers {
     /// `known`: the peers on disk, each with the incarnation of its directory.
     pub(super) fn new(
         own: NodeId,
-        known: Vec<(NodeId, u64)>,
+        known: Vec<(NodeId, Incarnation)>,
         history: History,
         request: Arc<UpdateRequest>,
     ) -> Self {
@@ -132,8 +134,9 @@ impl Peers {
     }
 
     /// The directory by which this node knows the peer, or 0.
-    pub(super) fn met(&self, id: NodeId) -> u64 {
-        self.find(id).map_or(0, |peer| peer.incarnation)
+    pub(super) fn met(&self, id: NodeId) -> Incarnation {
+        self.find(id)
+            .map_or(Incarnation::NONE, |peer| peer.incarnation)
     }
 
     fn decide(&self, peer: &Peer, members: &Membership) -> Admission {
@@ -174,7 +177,7 @@ impl Peers {
         }
         if !self.remembers(id) && self.peers.len() < MAX_PEERS {
             self.peers.reserve_exact(1); // There are few.
-            self.peers.push(Peer::new(id, 0));
+            self.peers.push(Peer::new(id, Incarnation::NONE));
         }
         let at = self.peers.iter().position(|peer| peer.id == id)?;
         self.peers[at].directory = directory;
@@ -218,9 +221,9 @@ impl Peers {
     }
 
     /// Gives this node's history its permanent number.
-    fn settle(&mut self, number: u64) {
+    fn settle(&mut self, id: HistoryId) {
         self.history = History {
-            number,
+            id,
             is_tentative: false,
         };
     }
@@ -239,8 +242,8 @@ impl Peers {
     /// Makes this directory join a peer's group, unless a change of group is already pending.
     pub(super) fn join(&mut self, id: NodeId) {
         let theirs = self.directory(id).history;
-        if theirs.number != 0 && !theirs.is_tentative && self.new_group.is_none() {
-            self.new_group = Some(NewGroup::Joined(theirs.number));
+        if theirs.id.is_some() && !theirs.is_tentative && self.new_group.is_none() {
+            self.new_group = Some(NewGroup::Joined(theirs.id));
             self.update();
         }
     }
@@ -248,8 +251,8 @@ impl Peers {
     /// This node forgets its peers: it goes on alone as a new group, or gives up founding.
     pub(super) fn leave(&mut self, group: NewGroup) {
         self.peers.clear();
-        if let NewGroup::Reset { number, .. } = group {
-            self.settle(number);
+        if let NewGroup::Reset { history, .. } = group {
+            self.settle(history);
         }
         self.new_group = Some(group);
         self.update();
@@ -359,8 +362,8 @@ impl Peers {
         // The group or a peer's directory may have been replaced meanwhile.
         update.group = self.new_group.take_if(|it| update.group == Some(*it));
         match update.group {
-            Some(NewGroup::Joined(group)) => self.settle(group),
-            Some(NewGroup::GivenUp { .. }) => self.settle(0),
+            Some(NewGroup::Joined(history)) => self.settle(history),
+            Some(NewGroup::GivenUp { .. }) => self.settle(HistoryId::NONE),
             _ => {}
         }
         let mut up = Vec::new();
@@ -390,6 +393,7 @@ mod tests {
     const HEARD: Answer = (Some(Admission::Heard), false);
 
     fn refused(known: u64) -> Answer {
+        let known = Incarnation(known);
         (Some(Admission::Refused { known }), false)
     }
 
@@ -401,12 +405,12 @@ mod tests {
     /// The founders 1 to 3.
     fn members() -> Membership {
         let members = (1..=3).map(|id| Member::voter(NodeId(id), ""));
-        Membership::new(7, 1, members.collect()).expect("three members")
+        Membership::new(HistoryId(7), 1, members.collect()).expect("three members")
     }
 
     fn history(number: u64) -> History {
         History {
-            number,
+            id: HistoryId(number),
             is_tentative: false,
         }
     }
@@ -414,7 +418,7 @@ mod tests {
     /// The directory of a founder.
     fn founder(incarnation: u64) -> Directory {
         Directory {
-            incarnation,
+            incarnation: Incarnation(incarnation),
             history: history(7),
             ..Directory::default()
         }
@@ -453,7 +457,7 @@ mod tests {
         let peers = Peers::new(
             NodeId(1),
             known.list(),
-            history(known.founding()),
+            history(known.history().0),
             request.clone(),
         );
         (peers, PeerFiles::new(&log, (1, 1), request, None))
@@ -533,30 +537,34 @@ mod tests {
         assert_eq!(files.poll(), 0, "it waits to join as well");
         peers.join(NodeId(2));
         peers.join(NodeId(3));
-        assert_eq!({ peers.history.number }, 0, "not before it is on disk");
+        assert_eq!(
+            peers.history.id,
+            HistoryId::NONE,
+            "not before it is on disk"
+        );
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
-        assert_eq!(recorded.0.group, Some(NewGroup::Joined(7)));
+        assert_eq!(recorded.0.group, Some(NewGroup::Joined(HistoryId(7))));
         assert_eq!(peers.disconnect_all(), [4, 2, 3].map(NodeId));
         drop((peers, files));
 
         // A reset replaces the group, and forgets the peers.
         let (mut peers, mut files) = start(&memory);
-        assert_eq!({ peers.history.number }, 7);
+        assert_eq!(peers.history.id, HistoryId(7));
         assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
         peers.leave(NewGroup::Reset {
-            number: 9,
-            parent: 7,
+            history: HistoryId(9),
+            parent: HistoryId(7),
         });
-        assert!(peers.history.number == 9 && !peers.is_up(NodeId(2)));
+        assert!(peers.history.id == HistoryId(9) && !peers.is_up(NodeId(2)));
         files.poll();
         let recorded = peers.take_recorded().expect("it was written");
-        let (number, parent) = (9, 7);
-        assert_eq!(recorded.0.group, Some(NewGroup::Reset { number, parent }));
+        let (history, parent) = (HistoryId(9), HistoryId(7));
+        assert_eq!(recorded.0.group, Some(NewGroup::Reset { history, parent }));
         assert!(files.take_reset() && !files.take_reset());
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!({ peers.history.number }, 9);
+        assert_eq!(peers.history.id, HistoryId(9));
         let directory = founder(21);
         assert_eq!(connect(&mut peers, 2, directory, &members()), LATER);
     }
@@ -566,7 +574,7 @@ mod tests {
     #[test]
     fn the_log_tells_which_directory_votes() {
         let member = |incarnation, votes| Member {
-            incarnation,
+            incarnation: Incarnation(incarnation),
             voter: votes,
             learner: !votes,
             ..Member::voter(NodeId(3), "")
@@ -593,7 +601,7 @@ mod tests {
         ] {
             let (mut peers, mut files) = start(&Memory::new(1));
             let others = [Member::voter(NodeId(1), "")].into_iter();
-            let members = Membership::new(7, 5, others.chain(member.clone()).collect());
+            let members = Membership::new(HistoryId(7), 5, others.chain(member.clone()).collect());
             let members = members.expect("at most two members");
             if has_met {
                 connect(&mut peers, 3, founder(30), &Membership::default());
@@ -623,10 +631,10 @@ mod tests {
         assert!(peers.is_only_heard(NodeId(3)) && !peers.contradict(&no_log));
         let with = |incarnation| {
             let voter = Member {
-                incarnation,
+                incarnation: Incarnation(incarnation),
                 ..Member::voter(NodeId(3), "")
             };
-            Membership::new(7, 1, vec![voter]).expect("one member")
+            Membership::new(HistoryId(7), 1, vec![voter]).expect("one member")
         };
         assert!(peers.contradict(&with(31)));
         assert_eq!(connect(&mut peers, 3, founder(31), &with(31)), LATER);
@@ -657,7 +665,7 @@ mod tests {
     fn an_empty_voter_does_not_keep_out_the_restored_directory() {
         let (mut peers, _files) = start(&Memory::new(1));
         let founders = (1..=3).map(|id| Member::voter(NodeId(id), ""));
-        let restored = Membership::new(7, 0, founders.collect()).expect("three members");
+        let restored = Membership::new(HistoryId(7), 0, founders.collect()).expect("three members");
         assert_eq!(connect(&mut peers, 2, waiting(21), &restored), UP);
         peers.disconnected(NodeId(2));
         assert_eq!(connect(&mut peers, 2, founder(20), &restored), LATER);
@@ -667,11 +675,11 @@ mod tests {
     fn a_change_of_the_members_can_exclude_a_peer_and_let_it_in_again() {
         let (mut peers, _files) = start(&Memory::new(1));
         let at = |index, member: Option<Member>| {
-            Membership::new(7, index, member.into_iter().collect()).expect("valid")
+            Membership::new(HistoryId(7), index, member.into_iter().collect()).expect("valid")
         };
         assert_eq!(connect(&mut peers, 3, joined(31), &at(1, None)), LATER);
         let voter = Member {
-            incarnation: 30,
+            incarnation: Incarnation(30),
             ..Member::voter(NodeId(3), "")
         };
         let (with, without) = (at(2, Some(voter)), at(3, None));

@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use storage::{HistoryId, Incarnation};
+
 use crate::flow::links::context::MemberStart;
 use crate::flow::links::shared::Shared;
 use crate::flow::links::shared::refusals::Lifetime;
@@ -30,7 +32,7 @@ pub(super) struct Contact {
     pub(super) id: NodeId,
     pub(super) state: ContactState,
     /// The peer refuses this node's directory, and expects this incarnation.
-    pub(super) expects: Option<u64>,
+    pub(super) expects: Option<Incarnation>,
     /// The peer has joined the group, or has been at another address than its seat.
     pub(super) listens: bool,
     is_untold: bool,
@@ -56,7 +58,7 @@ pub(super) struct StatusExchange {
     /// The parts of this node's member status that do not follow from the log.
     pub(super) own: MemberStatus,
     /// The histories from which this directory's members were reset, the parent first.
-    pub(super) ancestors: Box<[u64]>,
+    pub(super) ancestors: Box<[HistoryId]>,
     pub(super) place: Place,
     /// `MemberStart::alias`
     alias: u32,
@@ -76,7 +78,7 @@ pub(super) struct StatusExchange {
 impl StatusExchange {
     pub(super) fn new(
         member: &MemberStart,
-        ancestors: &[u64],
+        ancestors: &[HistoryId],
         connection_timeout: Duration,
         shared: Arc<Shared>,
         writer: &NetworkWriter,
@@ -131,8 +133,9 @@ impl StatusExchange {
     pub(super) fn current(&self, has_joined: bool, peers: &Peers) -> MemberStatus {
         let flags = shown(self.shared.life_cycle.flags());
         let (members, history) = (self.shared.report.members.get(), peers.history);
-        let is_plain = self.ancestors.is_empty() && [0, history.number].contains(&members.founding);
-        let lineage = [&members.founding].into_iter().chain(&self.ancestors);
+        let is_plain =
+            self.ancestors.is_empty() && [HistoryId::NONE, history.id].contains(&members.history);
+        let lineage = [&members.history].into_iter().chain(&self.ancestors);
         MemberStatus {
             history,
             lineage: lineage.copied().filter(|_| !is_plain).collect(),

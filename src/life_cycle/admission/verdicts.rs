@@ -16,7 +16,9 @@
 //!    ├───────────────────────────────▶│  the core waits to join    │
 //! ```
 
-use storage::{Exclusion, ExclusionCause, Member, ancestors_after_reset};
+use storage::{
+    Exclusion, ExclusionCause, HistoryId, Incarnation, Member, Mismatch, ancestors_after_reset,
+};
 
 use crate::error::Fault;
 use crate::flow::links::handoff::peer_files::NewGroup;
@@ -41,8 +43,7 @@ pub(super) struct Outranked {
 #[derive(Clone, Copy, Debug)]
 struct Reason {
     by: NodeId,
-    /// `storage::Exclusion::known`
-    known: u64,
+    mismatch: Mismatch,
     cause: ExclusionCause,
 }
 
@@ -55,7 +56,12 @@ struct Joins {
 
 impl Admission {
     /// A peer knows this node with another directory.
-    pub(super) fn judge_refusal(&mut self, tools: &mut Tools<'_>, by: NodeId, expects: u64) {
+    pub(super) fn judge_refusal(
+        &mut self,
+        tools: &mut Tools<'_>,
+        by: NodeId,
+        expects: Incarnation,
+    ) {
         let contact = self.statuses.meet(by, ContactState::Refused);
         contact.expects = Some(expects);
         // Otherwise the peer's member status follows.
@@ -75,13 +81,21 @@ impl Admission {
     /// the record of the generation.
     pub(super) fn judge_generation(&mut self, tools: &mut Tools<'_>, by: NodeId, later: u16) {
         if self.statuses.takes_generation && !self.has_entries() && self.statuses.is_dialed(by) {
-            let (known, cause) = (0, ExclusionCause::NoCommands);
+            let (mismatch, cause) = (Mismatch::NONE, ExclusionCause::NoCommands);
             let (cluster, generation) = (self.shared.network.cluster(), Some(later));
             let joins = Joins {
                 cluster,
                 generation,
             };
-            self.yield_to(tools, Reason { by, known, cause }, Some(joins));
+            self.yield_to(
+                tools,
+                Reason {
+                    by,
+                    mismatch,
+                    cause,
+                },
+                Some(joins),
+            );
         }
     }
 
@@ -193,12 +207,20 @@ impl Admission {
             Cause::SeatTaken => ExclusionCause::SeatTaken,
             Cause::Reset => ExclusionCause::Reset,
         };
-        let (by, known) = (id, expects.unwrap_or(0));
+        let (by, mismatch) = (id, expects.map_or(Mismatch::NONE, Mismatch::Directory));
         let joins = joins.map(|cluster| Joins {
             cluster,
             generation: None,
         });
-        self.yield_to(tools, Reason { by, known, cause }, joins);
+        self.yield_to(
+            tools,
+            Reason {
+                by,
+                mismatch,
+                cause,
+            },
+            joins,
+        );
     }
 
     /// Whether a node that is already waiting may turn to another cluster (`turns`), or leave the
@@ -211,18 +233,26 @@ impl Admission {
                 && theirs.is_none_or(|it| it.has_history)
         };
         let is_bound = self.statuses.contacts.iter().any(may_be_member);
-        !is_bound && (turns || self.peers.history.number != 0)
+        !is_bound && (turns || self.peers.history.id.is_some())
     }
 
     /// The entry at `index` differs from the leader's entry, although both have the same term.
     pub(crate) fn diverge(&mut self, tools: &mut Tools<'_>, by: NodeId, index: u64) {
         // A tentative node has no commands, and its entries are of another founding.
-        let (known, cause) = if self.peers.history.is_tentative {
-            (0, ExclusionCause::NoCommands)
+        let (mismatch, cause) = if self.peers.history.is_tentative {
+            (Mismatch::NONE, ExclusionCause::NoCommands)
         } else {
-            (index, ExclusionCause::Diverged)
+            (Mismatch::Entry(index), ExclusionCause::Diverged)
         };
-        self.yield_to(tools, Reason { by, known, cause }, None);
+        self.yield_to(
+            tools,
+            Reason {
+                by,
+                mismatch,
+                cause,
+            },
+            None,
+        );
     }
 
     /// Stops the core from taking part in the group (`raft/exclusion.rs`). The node is excluded
@@ -241,13 +271,20 @@ impl Admission {
     }
 
     /// The status shows the exclusion once the exclusion would survive a restart.
-    fn exclude(&mut self, Reason { by, known, cause }: Reason) {
+    fn exclude(
+        &mut self,
+        Reason {
+            by,
+            mismatch,
+            cause,
+        }: Reason,
+    ) {
         if !std::mem::replace(&mut self.statuses.is_excluded, true) {
             let incarnation = self.own.incarnation;
             self.peers.exclude(
                 Exclusion {
                     by,
-                    known,
+                    mismatch,
                     incarnation,
                 },
                 cause,
@@ -259,10 +296,10 @@ impl Admission {
     /// Carries out a decision of the consensus stage.
     pub(crate) fn obey(&mut self, tools: &mut Tools<'_>, order: Order) {
         match order {
-            Order::Reset { founding } => self.reset(tools, founding),
+            Order::Reset { history } => self.reset(tools, history),
             Order::Diverged { leader, index } => self.exclude(Reason {
                 by: leader,
-                known: index,
+                mismatch: Mismatch::Entry(index),
                 cause: ExclusionCause::Diverged,
             }),
             Order::Yield { is_empty } => self.give_up_founding(tools, is_empty),
@@ -270,10 +307,10 @@ impl Admission {
     }
 
     /// This node goes on alone, as the history with this number.
-    fn reset(&mut self, tools: &mut Tools<'_>, number: u64) {
+    fn reset(&mut self, tools: &mut Tools<'_>, history: HistoryId) {
         self.disconnect_all(tools);
-        let parent = self.shared.report.members.get().founding;
-        self.peers.leave(NewGroup::Reset { number, parent });
+        let parent = self.shared.report.members.get().history;
+        self.peers.leave(NewGroup::Reset { history, parent });
         self.statuses.ancestors = ancestors_after_reset(parent, &self.statuses.ancestors);
         self.group_changed(tools);
         self.shared.report.refusals.clear_former(|_| true);

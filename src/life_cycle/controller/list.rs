@@ -44,7 +44,7 @@ impl LifeCycle {
         let statuses = self.statuses(facts);
         let group = Group {
             members: &facts.members,
-            number: facts.published.number(),
+            history: facts.published.history(),
             statuses: &statuses,
             is_up: &|id| id == own || facts.met.is_up(id),
             has_caught_up: &|id| id == own || (facts.has_caught_up)(id),

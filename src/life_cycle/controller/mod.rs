@@ -31,7 +31,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use storage::{Author, Member, Membership};
+use storage::{Author, HistoryId, Member, Membership};
 
 use crate::entry::{Content, content_of};
 use crate::flow::links::handoff::peer_files::UpdateRequest;
@@ -51,7 +51,7 @@ pub(crate) enum Event<'a> {
     /// A peer's connection or member status has changed.
     PeerChanged,
     /// A peer keeps the founders' number permanently: it has stored commands without seats.
-    PeerKeepsNumber,
+    PeerKeepsHistory,
     /// Role, term or leader has changed, or this node is removed or excluded.
     RoleChanged,
     /// Other members are in force.
@@ -81,7 +81,7 @@ pub(crate) enum Event<'a> {
 pub(crate) enum Departure {
     /// The node goes on alone, as the history with this number, by the request with this token.
     Reset {
-        number: u64,
+        history: HistoryId,
         token: Token,
     },
     GivesUpFounding,
@@ -92,7 +92,7 @@ pub(crate) enum Departure {
 pub(crate) enum Action {
     /// Append members that have only this node.
     ResetMembers {
-        number: u64,
+        history: HistoryId,
         token: Token,
     },
     /// Forget the members.
@@ -222,8 +222,8 @@ pub(crate) struct LifeCycle {
     address: u32,
     /// [`Start::has_met_earlier_release`]
     has_met_earlier_release: bool,
-    /// [`Event::PeerKeepsNumber`] has occurred, so no number is drawn.
-    keeps_number: bool,
+    /// [`Event::PeerKeepsHistory`] has occurred, so no number is drawn.
+    keeps_history: bool,
     defers_commit: bool,
     defers_proposals: bool,
     /// Seats are due or uncommitted, so each commit causes a review.
@@ -253,7 +253,7 @@ impl LifeCycle {
             deadline_us: u64::MAX,
             address: start.address,
             has_met_earlier_release: start.has_met_earlier_release,
-            keeps_number: false,
+            keeps_history: false,
             defers_commit: false,
             defers_proposals: false,
             awaits_commit: false,
@@ -271,8 +271,8 @@ impl LifeCycle {
     pub(crate) fn on(&mut self, event: Event<'_>) -> bool {
         let needs_review = match event {
             Event::PeerChanged | Event::RoleChanged | Event::MembersCommitted => true,
-            Event::PeerKeepsNumber => {
-                self.keeps_number = true;
+            Event::PeerKeepsHistory => {
+                self.keeps_history = true;
                 true
             }
             Event::MembersChanged {
@@ -355,7 +355,7 @@ impl LifeCycle {
 
     fn leave(&mut self) -> Option<Action> {
         Some(match self.leaving.take()?.departure {
-            Departure::Reset { number, token } => Action::ResetMembers { number, token },
+            Departure::Reset { history, token } => Action::ResetMembers { history, token },
             Departure::GivesUpFounding => {
                 self.flags.has_later_members = true;
                 self.own.has_joined = true;

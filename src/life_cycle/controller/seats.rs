@@ -24,7 +24,7 @@ use storage::{Author, Member, Membership};
 use crate::config::group::is_restored;
 use crate::life_cycle::controller::{Facts, LifeCycle};
 use crate::life_cycle::members::{ids_of, open_seats, with_roles};
-use crate::life_cycle::rules::{History, names_empty_voters};
+use crate::life_cycle::rules::names_empty_voters;
 use crate::types::NodeId;
 use crate::wire::member_status::address_number;
 
@@ -53,7 +53,7 @@ impl LifeCycle {
     /// room in a ring.
     pub(crate) fn update_deferrals(&mut self, facts: &Facts<'_>) {
         let phase = Phase::of(facts);
-        if self.flags.is_tentative && self.is_number_final(facts, phase) {
+        if self.flags.is_tentative && self.is_history_final(facts, phase) {
             self.flags.is_tentative = false;
             self.flags.has_later_members |= facts.members.index > 0;
         }
@@ -70,10 +70,10 @@ impl LifeCycle {
     }
 
     /// Whether no leader can draw another number for this node's history.
-    fn is_number_final(&self, facts: &Facts<'_>, phase: Phase) -> bool {
+    fn is_history_final(&self, facts: &Facts<'_>, phase: Phase) -> bool {
         let is_in_log = facts.members.index > 0;
         let is_fixed_by_members = match phase {
-            Phase::NoSeats => is_in_log || self.keeps_number,
+            Phase::NoSeats => is_in_log || self.keeps_history,
             Phase::Uncommitted => false,
             Phase::Seated => is_in_log,
         };
@@ -145,7 +145,9 @@ impl LifeCycle {
         let index = facts.last_index + 1;
         let mut seated = with_roles(&ids, index, (members, members), named, Some(author)).ok()?;
         if self.flags.is_tentative && members.author().is_none() {
-            seated.founding = History::drawn(members.founding, facts.random ^ self.own.incarnation);
+            seated.history = members
+                .history
+                .with_random_half(facts.random ^ self.own.incarnation.0);
         }
         Some(seated)
     }

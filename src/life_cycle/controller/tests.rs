@@ -1,6 +1,7 @@
 //! The controller alone: a test sets the facts, and plays the consensus stage.
 
 use ringbuf::Waker;
+use storage::{HistoryId, Incarnation};
 
 use super::*;
 use crate::flow::links::writers::NetworkWriter;
@@ -31,7 +32,7 @@ impl Node {
         let start = Start {
             own: Own {
                 id: NodeId(1),
-                incarnation: 1,
+                incarnation: Incarnation(1),
                 has_joined: false,
             },
             flags: MemberFlags {
@@ -58,7 +59,7 @@ impl Node {
             members,
             commit: 1,
             leads: true,
-            met: MetNodes::new(vec![(NodeId(1), 1)]),
+            met: MetNodes::new(vec![(NodeId(1), Incarnation(1))]),
             levels: PeerLevels::default(),
             published: PublishedLifeCycle::default(),
         };
@@ -88,7 +89,7 @@ impl Node {
 
     fn admit(&mut self, id: NodeId) {
         self.announce(id);
-        self.met.insert(id, id.to_u64());
+        self.met.insert(id, Incarnation(id.to_u64()));
         self.met.set_up(id, true);
     }
 
@@ -97,7 +98,7 @@ impl Node {
         let list = members(0, list);
         assert!(self.life_cycle.replace_list(&list));
         let status = MemberStatus {
-            incarnation: 2,
+            incarnation: Incarnation(2),
             is_pending: true,
             list: Some(list),
             ..MemberStatus::default()
@@ -178,7 +179,7 @@ fn proposals_and_commits_wait_for_the_first_seats() {
     };
     let mut node = Node::elected();
     assert_eq!(node.write_seats(), [3]);
-    assert_ne!(node.members.founding, 0, "a number was drawn");
+    assert_ne!(node.members.history, HistoryId::NONE, "an id was drawn");
     assert_eq!(deferrals(&node.life_cycle), [true; 3]);
     node.commit();
     assert_eq!(node.review(), None);

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use net::{Event, Lane, Net};
+use storage::Incarnation;
 use test_support::wait::until;
 
 use crate::config::host::Flush;
@@ -77,7 +78,7 @@ impl Peer {
     fn announce(&mut self, number: u32, level: Level) {
         let theirs = self.theirs.expect("node 1 has announced").announcement;
         let announcement = Announcement {
-            incarnation: 20,
+            incarnation: Incarnation(20),
             history: History {
                 is_tentative: false,
                 ..theirs.history
@@ -155,7 +156,7 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
         peer.claim_to_lead();
         peer.send(MEMBER_STATUS, peer.group, &MemberStatus::default().encode());
         let other_directory = GroupRefusal::Incarnation {
-            ours: 1,
+            ours: Incarnation(1),
             theirs: theirs.announcement.incarnation,
         };
         let head = presence::refuse(peer.group, theirs.number, other_directory);

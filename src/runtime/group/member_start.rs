@@ -4,7 +4,9 @@
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use storage::{Author, Dir, Log, Member, Membership, Recovered, StartList, StorageError};
+use storage::{
+    Author, Dir, HistoryId, Log, Member, Membership, Recovered, StartList, StorageError,
+};
 
 use crate::config::Config;
 use crate::entry::{Content, content_of};
@@ -38,7 +40,8 @@ pub(crate) fn open_log<D: Dir>(
     let (log, recovered) = open(cluster.id)?;
     let (files, mut peers) = (log.life_cycle_files(), log.known_peers());
     let is_empty = recovered.last_index == 0 && recovered.excluded.is_none();
-    if recovered.is_new || !is_empty || peers.founding() != 0 || config.group.members.is_empty() {
+    if recovered.is_new || !is_empty || peers.history().is_some() || config.group.members.is_empty()
+    {
         return Ok((log, recovered));
     }
     let founding = config.group.founding_membership();
@@ -57,7 +60,7 @@ pub(crate) fn open_log<D: Dir>(
     } else {
         config.unnamed_cluster_id()
     };
-    peers.reset(0)?;
+    peers.reset(HistoryId::NONE)?;
     files.found_anew(cluster_id, founding)?;
     drop((log, files, peers));
     open(cluster_id)
@@ -84,17 +87,17 @@ fn content<D: Dir>(log: &Log<D>, recovered: &Recovered, housekeeping: &[Vec<u8>]
 /// The log of a node that has joined may begin with members from before a reset, so what it has
 /// recorded counts first.
 fn history_of<D: Dir>(log: &Log<D>, recovered: &Recovered, has_commands: bool) -> History {
-    let (recorded, members) = (log.known_peers().founding(), recovered.memberships().last());
-    match members.filter(|_| recorded == 0) {
+    let (recorded, members) = (log.known_peers().history(), recovered.memberships().last());
+    match members.filter(|_| recorded.is_none()) {
         None => History {
-            number: recorded,
+            id: recorded,
             is_tentative: false,
         },
         Some(members) => {
             let is_as_founded = members.index == 0 || members.author() == Some(Author::Founders);
             let is_founder = recovered.founding.is_some();
             History {
-                number: members.founding,
+                id: members.history,
                 is_tentative: is_founder && is_as_founded && !has_commands,
             }
         }
@@ -203,7 +206,7 @@ pub(crate) fn alias(config: &Config, recovered: &Recovered) -> u32 {
 /// Only the lines, so that the lists of all nodes compare equal.
 fn as_list(members: &Membership) -> Membership {
     let mut list = members.clone();
-    list.founding = 0;
+    list.history = HistoryId::NONE;
     list
 }
 

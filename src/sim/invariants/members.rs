@@ -8,6 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use storage::Incarnation;
+
 use crate::event::public_index;
 use crate::life_cycle::members::{ids_of, seat_of};
 use crate::life_cycle::rules::Seat;
@@ -125,7 +127,7 @@ impl KnownMembers {
         &self,
         leadership: &Leadership,
         id: NodeId,
-        rejoined_with: Option<u64>,
+        rejoined_with: Option<Incarnation>,
     ) -> bool {
         let (committed, _) = self.committed(leadership);
         let mut later = self.by_entry.range((committed, 0)..);

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 
 use ringbuf::Waker;
 use storage::lock::Mutex;
-use storage::{Memory, Reader, Recovered, StorageError};
+use storage::{Incarnation, Memory, Reader, Recovered, StorageError};
 
 use crate::config::Config;
 use crate::error::{Fault, RequestError, StartError};
@@ -380,7 +380,7 @@ pub(crate) struct SimNode {
     /// A fault may have cost it notes of its feed.
     pub(crate) may_lack_notes: bool,
     /// The directory with which it has rejoined last.
-    pub(crate) rejoined_with: Option<u64>,
+    pub(crate) rejoined_with: Option<Incarnation>,
     /// A single node's disk before it was damaged.
     pub(crate) backup: Option<Memory>,
     /// The node is not started again.

@@ -46,7 +46,7 @@
 
 use std::sync::Arc;
 
-use storage::Membership;
+use storage::{Incarnation, Membership};
 
 use crate::error::Fault;
 use crate::event::public_index;
@@ -77,7 +77,7 @@ impl Site<'_> {
         // has restarted before the seats.
         let is_undrawn =
             shared.life_cycle.flags().is_tentative && shared.report.members.get().index == 0;
-        if running.founding() != 0 && !is_undrawn {
+        if running.history_id().is_some() && !is_undrawn {
             for state in running.states.take() {
                 self.check_state(at, state)?;
             }
@@ -93,7 +93,7 @@ impl Site<'_> {
         let is_committed = members.index <= running.process.core().commit();
         if let Some(of) = history.map(|own| &mut self.histories[own])
             && is_committed
-            && members.founding == of.key.1
+            && members.history == of.key.1
             && of.committed.index < members.index
         {
             of.committed = members;
@@ -267,7 +267,7 @@ impl Site<'_> {
                 // interrupted reset of its own, its log still has the members of the parent.
                 let parent = own.and_then(|own| histories[own].parent);
                 let is_own = |(number, it): &(usize, &History)| {
-                    let is_in_log = it.key.1 == server.dir.members.founding;
+                    let is_in_log = it.key.1 == server.dir.members.history;
                     own == Some(*number) || is_in_log && (own.is_none() || parent == Some(*number))
                 };
                 let mut of_node = histories.iter().enumerate().filter(is_own);
@@ -358,8 +358,10 @@ impl Site<'_> {
             "s{at} changes the members at {}: {members}", members.index
         );
         let keeps_holder = |one: &storage::Member| {
-            let now = members.member(one.id).map_or(0, |it| it.incarnation);
-            [0, now].contains(&one.incarnation)
+            let now = members
+                .member(one.id)
+                .map_or(Incarnation::NONE, |it| it.incarnation);
+            one.incarnation.allows(now)
         };
         let roles = |all: &Membership| Vec::from_iter(all.members().iter().map(|it| it.voter));
         if old == new

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use storage::Membership;
+use storage::{HistoryId, Membership};
 
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::site::server::{Directory, Position, Server};
@@ -22,10 +22,10 @@ pub(super) enum Begin {
 
 #[derive(Debug)]
 pub(super) struct History {
-    /// `State::genesis`, and the founding number of the group.
-    pub(super) key: (u64, u64),
-    /// The founding number in the log, which a skipped command does not change.
-    pub(super) logged_founding: u64,
+    /// `State::genesis`, and the history id of the group.
+    pub(super) key: (u64, HistoryId),
+    /// The history id in the log, which a skipped command does not change.
+    pub(super) logged_id: HistoryId,
     pub(super) begin: Begin,
     /// The history has begun on the servers beside the operator's.
     pub(super) is_beside: bool,
@@ -70,7 +70,7 @@ impl History {
     /// The voters, if the group is settled but for a joint change of the members.
     pub(super) fn held_voters(&self) -> Option<Vec<&storage::Member>> {
         let voters = Vec::from_iter(self.committed.members().iter().filter(|it| it.voter));
-        let are_held = voters.iter().all(|it| it.incarnation != 0);
+        let are_held = voters.iter().all(|it| it.incarnation.is_some());
         (self.is_written && voters.len() > 1 && are_held).then_some(voters)
     }
 }
@@ -79,16 +79,16 @@ impl Site<'_> {
     /// The history of a server that has a state with this genesis.
     pub(super) fn history_of(&mut self, at: usize, genesis: u64) -> usize {
         let running = self.servers[at].running.as_ref().expect("it runs");
-        let founding = running.founding();
-        let key = (genesis, founding);
+        let history_id = running.history_id();
+        let key = (genesis, history_id);
         // A skipped command changes the number that a node announces, and not that in its log.
-        let logged = running.process.shared.report.members.get().founding;
+        let logged = running.process.shared.report.members.get().history;
         let find = |key| self.histories.iter().position(|one| one.key == key);
         let unskipped = || find((genesis, logged)).filter(|_| self.has_skipped);
         if let Some(found) = find(key).or_else(unskipped) {
             return found;
         }
-        let begin = if self.restored.contains(&founding) {
+        let begin = if self.restored.contains(&history_id) {
             Begin::Restored
         } else if self.histories.iter().any(|one| one.key.0 == genesis) {
             Begin::Reset
@@ -102,7 +102,7 @@ impl Site<'_> {
         }
         self.histories.push(History {
             key,
-            logged_founding: logged,
+            logged_id: logged,
             begin,
             is_beside: at >= OWN,
             hashes: BTreeMap::new(),
@@ -123,11 +123,11 @@ impl Site<'_> {
         number
     }
 
-    /// A directory is restored for the group with this founding number. The same backup with the
+    /// A directory is restored for the group with this history id. The same backup with the
     /// same members gives the same group again, so a history that has it already is rolled back.
-    pub(super) fn note_restore(&mut self, founding: u64) {
-        self.restored.insert(founding);
-        if let Some(history) = self.histories.iter().position(|it| it.key.1 == founding) {
+    pub(super) fn note_restore(&mut self, history_id: HistoryId) {
+        self.restored.insert(history_id);
+        if let Some(history) = self.histories.iter().position(|it| it.key.1 == history_id) {
             self.roll_back(history, 0, "exempt: group began twice with a backup");
         }
     }
@@ -165,9 +165,9 @@ impl Site<'_> {
         let old = std::mem::replace(&mut self.servers[at].dir, new);
         self.servers.iter_mut().for_each(|server| server.look());
         // A directory may have entries before it applies the first one.
-        let founding = old.members.founding;
+        let history_id = old.members.history;
         for history in 0..self.histories.len() {
-            let is_of = old.history.is_none() && self.histories[history].key.1 == founding;
+            let is_of = old.history.is_none() && self.histories[history].key.1 == history_id;
             if is_of || old.history == Some(history) {
                 self.histories[history]
                     .lost
@@ -193,7 +193,7 @@ impl Site<'_> {
         let of = &self.histories[history];
         let is_of = |dir: &Directory| match dir.history {
             Some(own) => own == history,
-            None => dir.members.founding == of.key.1 && dir.written.entry.1 > 0,
+            None => dir.members.history == of.key.1 && dir.written.entry.1 > 0,
         };
         let could_elect = |voters: &[NodeId], (loser, lost): &(NodeId, Position)| {
             let lacks =
@@ -205,7 +205,8 @@ impl Site<'_> {
             let is_copy = |id: NodeId, dir: &Directory| {
                 let own = servers().map(|other| &other.dir).filter(|it| is_of(it));
                 let mut named = own.filter_map(|other| other.members.member(id));
-                dir.incarnation != 0 && named.any(|member| member.incarnation == dir.incarnation)
+                dir.incarnation.is_some()
+                    && named.any(|member| member.incarnation == dir.incarnation)
             };
             let accepted = empty.filter(|it| it.dir.history.is_none() && is_copy(it.id, &it.dir));
             let electors: Vec<NodeId> = behind().chain(accepted).map(|it| it.id).collect();
@@ -222,7 +223,7 @@ impl Site<'_> {
             // Each directory that may vote has what it has applied.
             let is_named = |dir: &Directory| {
                 let mut members = taken.members.members().iter().chain(of.committed.members());
-                members.any(|it| it.incarnation == dir.incarnation && it.incarnation != 0)
+                members.any(|it| it.incarnation == dir.incarnation && it.incarnation.is_some())
             };
             let dirs = servers()
                 .map(|server| &server.dir)

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use storage::Incarnation;
+
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::site::histories::{Begin, History};
 use crate::sim::site::server::Server;
@@ -78,7 +80,7 @@ impl Site<'_> {
             let is_changing = holders
                 .clone()
                 .any(|it| it.dir.members.index > of.committed.index);
-            let number_of = |server: &Server| server.running.as_ref().map(|it| it.founding());
+            let number_of = |server: &Server| server.running.as_ref().map(|it| it.history_id());
             let skips_alike =
                 holders.clone().map(number_of).min() == holders.clone().map(number_of).max();
             let is_exempt = of.was_reset
@@ -197,9 +199,11 @@ impl Site<'_> {
         let seat = seat_for(one, other).expect("the servers are rivals");
         let is_serving = self.served[b] == Some(theirs);
         let (unsettled, settled) = match seat.incarnation {
-            0 if !self.has_data(other, theirs) => return Ok(true),
-            0 if !is_serving && self.histories[ours].begin == Begin::Restored => return Ok(false),
-            0 => (ours, theirs),
+            Incarnation::NONE if !self.has_data(other, theirs) => return Ok(true),
+            Incarnation::NONE if !is_serving && self.histories[ours].begin == Begin::Restored => {
+                return Ok(false);
+            }
+            Incarnation::NONE => (ours, theirs),
             _ if is_serving && other.dir.members.is_only_voter(seat.id) => (theirs, ours),
             _ => return Ok(true),
         };
@@ -239,7 +243,7 @@ fn is_holder(of: &History, server: &Server) -> bool {
     let is_own =
         |it: &&storage::Member| it.incarnation == dir.incarnation && it.address == server.address;
     let has_seat =
-        dir.members.founding == of.key.1 && dir.members.members().iter().any(|it| is_own(&it));
+        dir.members.history == of.key.1 && dir.members.members().iter().any(|it| is_own(&it));
     has_seat
         && of
             .settled_voters()

@@ -37,7 +37,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::Membership;
+use storage::{HistoryId, Incarnation, Membership};
 
 use crate::config::Config;
 use crate::request::own_thread::HostNumber;
@@ -183,15 +183,15 @@ struct Site<'a> {
     /// In the order in which their checks of Raft's invariants have begun.
     checked: Vec<CheckedHistory>,
     /// Server and incarnation of every directory that has run.
-    directories: BTreeSet<(usize, u64)>,
+    directories: BTreeSet<(usize, Incarnation)>,
     /// The incarnations of those whose node has founded a group.
-    founders: BTreeSet<u64>,
+    founders: BTreeSet<Incarnation>,
     /// The incarnations of those whose node has stopped for its digest.
-    diverged: BTreeSet<u64>,
+    diverged: BTreeSet<Incarnation>,
     /// By server: the history from which it has answered during the last probe.
     served: Vec<Option<usize>>,
-    /// The founding numbers of the groups that were restored from a backup.
-    restored: BTreeSet<u64>,
+    /// The history ids of the groups that were restored from a backup.
+    restored: BTreeSet<HistoryId>,
     /// The addresses that a server of the operator has had, or listed.
     used_addresses: BTreeSet<String>,
     /// The members that an administrator or a reset has chosen, and those that have followed from

@@ -1,4 +1,4 @@
-//! Raft's invariants on a site. Each history has its own [`RaftChecks`], and the founding number in
+//! Raft's invariants on a site. Each history has its own [`RaftChecks`], and the history id in
 //! a node's log says to which history the node belongs.
 //!
 //! A history's checks begin after the entry that has drawn its number: the seats, or the members of
@@ -7,6 +7,8 @@
 //!
 //! A rollback breaks Raft's assumptions (`histories.rs`), and ends the checks of its history. New
 //! checks begin when the site is right again.
+
+use storage::HistoryId;
 
 use crate::life_cycle::members::ids_of;
 use crate::sim::invariants::logs::term_in;
@@ -17,7 +19,7 @@ use crate::sim::node::task::Task;
 use crate::sim::site::{Site, names};
 
 pub(super) struct CheckedHistory {
-    founding: u64,
+    id: HistoryId,
     /// `None` after a rollback.
     pub(super) checks: Option<RaftChecks>,
     /// The logs at the ends of processes. A leader may count an acknowledgement after the operator
@@ -73,10 +75,10 @@ impl Site<'_> {
         let server = &self.servers[at];
         let (process, core) = (server.process(), server.process().core());
         let members = process.shared.report.members.get();
-        if members.index == 0 && !self.restored.contains(&members.founding) {
+        if members.index == 0 && !self.restored.contains(&members.history) {
             return None;
         }
-        let is_own = |history: &CheckedHistory| history.founding == members.founding;
+        let is_own = |history: &CheckedHistory| history.id == members.history;
         let found = self.checked.iter().rposition(is_own);
         // The core has new members before the log has. It forgets the terms of compacted entries,
         // which the log may keep for longer.
@@ -95,7 +97,7 @@ impl Site<'_> {
         // A node that joins after a reset first gets the entries of the former history.
         let is_of_later = !core.is_leader()
             && !process.stages.network.announcement().history.is_tentative
-            && process.shared.life_cycle.number() != members.founding
+            && process.shared.life_cycle.history() != members.history
             && core.commit() > checks.leadership.committed();
         (!is_of_later && process.reader.written() >= checks.inherited()).then_some(number)
     }
@@ -107,7 +109,7 @@ impl Site<'_> {
         let last = core.commit().max(members.index);
         let checks = RaftChecks::after((last, core.term_upto(last)), ids_of(&members));
         self.checked.push(CheckedHistory {
-            founding: members.founding,
+            id: members.history,
             checks: Some(checks),
             former_logs: Vec::new(),
         });
@@ -124,8 +126,8 @@ impl Site<'_> {
 
     /// A history is rolled back.
     pub(super) fn end_checks(&mut self, history: usize) {
-        let founding = self.histories[history].logged_founding;
-        for checked in self.checked.iter_mut().filter(|it| it.founding == founding) {
+        let id = self.histories[history].logged_id;
+        for checked in self.checked.iter_mut().filter(|it| it.id == id) {
             checked.checks = None;
         }
     }

@@ -25,7 +25,7 @@
 
 use std::time::Duration;
 
-use storage::Membership;
+use storage::{HistoryId, Membership};
 
 use crate::admin::member_change::MemberChange;
 use crate::error::ResetError;
@@ -299,7 +299,8 @@ impl Site<'_> {
             };
             let is_member = kept.members.list.iter().any(|one| one.id == status.id);
             // A founder that has not seen the seats yet has only the low half of the number.
-            let is_late = status.applied == 0 && status.founding as u32 == kept.founding as u32;
+            let is_late = status.applied == 0
+                && HistoryId(status.founding).has_same_list(HistoryId(kept.founding));
             let has_no_other = is_late || [0, kept.founding].contains(&status.founding);
             let differs = status.cluster != kept.cluster || !has_no_other;
             let has_other = self.servers[*at]
@@ -308,10 +309,9 @@ impl Site<'_> {
                 .is_some_and(|it| it != history);
             let dir = &self.servers[*at].dir;
             let seat = self.servers[kept_at].dir.members.member(status.id);
-            let is_replaced =
-                seat.is_some_and(|it| ![0, dir.incarnation].contains(&it.incarnation));
+            let is_replaced = seat.is_some_and(|it| !it.incarnation.allows(dir.incarnation));
             let is_outdated = is_replaced && status.last > 0 && self.served[*at].is_none();
-            let number = |at: usize| self.servers[at].running.as_ref().map(|it| it.founding());
+            let number = |at: usize| self.servers[at].running.as_ref().map(|it| it.history_id());
             let skips_other = self.has_skipped && status.last > 0 && number(*at) != number(kept_at);
             let is_refused_with = |words| {
                 let mut serving = (0..OWN).filter(|it| self.served[*it] == Some(history));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use storage::simulated::memory::{self, Loss};
-use storage::{Membership, Memory, StorageError};
+use storage::{HistoryId, Incarnation, Membership, Memory, StorageError};
 
 use crate::config::Config;
 use crate::error::Fault;
@@ -41,7 +41,7 @@ pub(super) struct Directory {
     /// The values that the file `host` would record: the cluster, and whether that has a name.
     /// `None`: the directory is empty.
     pub(super) host: Option<(u64, bool)>,
-    pub(super) incarnation: u64,
+    pub(super) incarnation: Incarnation,
     /// When the directory first ran.
     pub(super) first_run_us: u64,
     /// The history of which the directory's node has applied something last.
@@ -78,7 +78,7 @@ impl Directory {
         Self {
             disk: Memory::new(seed),
             host: None,
-            incarnation: 0,
+            incarnation: Incarnation::NONE,
             first_run_us: u64::MAX,
             history: None,
             first_history: None,
@@ -120,13 +120,13 @@ impl Running {
         self.process.deadline_us().min(self.server.deadline_us())
     }
 
-    /// The number of its history. The network stage is the last to learn the one that was drawn.
-    pub(super) fn founding(&self) -> u64 {
+    /// The id of its history. The network stage is the last to learn the one that was drawn.
+    pub(super) fn history_id(&self) -> HistoryId {
         let history = self.process.stages.network.announcement().history;
         if history.is_tentative {
-            self.process.shared.report.members.get().founding
+            self.process.shared.report.members.get().history
         } else {
-            history.number
+            history.id
         }
     }
 }
@@ -448,7 +448,7 @@ impl Site<'_> {
         options.founding = Some(founding.clone());
         let id = config.host.id;
         let (mut log, _) = storage::Log::open(dir.disk.clone(), options, cluster, 0, id)?;
-        self.note_restore(founding.founding);
+        self.note_restore(founding.history);
         dir.members = Arc::new(founding.clone());
         let meta = storage::SnapshotMeta {
             membership: founding,

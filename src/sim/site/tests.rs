@@ -1,5 +1,6 @@
 //! A few seeds of the erring operator, for the ordinary test suite.
 
+use storage::Incarnation;
 use storage::simulated::memory::Fault;
 
 use crate::sim::event_loop::EventLoop;
@@ -229,7 +230,7 @@ fn site_with_an_interrupted_reset() -> Result<Site<'static>, Violation> {
         site.run_for(1_000_000)?;
         site.servers[2].look();
         let dir = &site.servers[2].dir;
-        if dir.history == Some(1) && dir.members.founding == site.histories[0].key.1 {
+        if dir.history == Some(1) && dir.members.history == site.histories[0].key.1 {
             return Ok(site);
         }
     }
@@ -340,7 +341,7 @@ fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -
 }
 
 /// The directory that holds the seat of node 2 in the cluster beside.
-fn second_seat_beside(site: &mut Site<'_>) -> u64 {
+fn second_seat_beside(site: &mut Site<'_>) -> Incarnation {
     site.servers[OWN].look();
     let seat = site.servers[OWN].dir.members.member(NodeId(2));
     seat.expect("it is a member").incarnation

@@ -19,6 +19,7 @@ use crate::error::{Doing, StorageError};
 use crate::files::clock::ClockReading;
 use crate::files::host::HostDirectory;
 use crate::files::meta::Vote;
+use crate::identifiers::Proposer;
 use crate::log::Log;
 use crate::medium::disk::Disk;
 use crate::medium::{Dir, FlushBackend};
@@ -37,7 +38,7 @@ pub struct NewGroup {
     /// The group's number in the new cluster.
     pub group_id: u32,
     /// The group's members. Each of them has to begin with the same backup, so the number
-    /// [`Membership::founding`] has to follow from
+    /// [`Membership::history`] has to follow from
     /// [`Backup::digest`]: it keeps out those that do not.
     pub founding: Membership,
     /// The group's term is this much above the last term of the backup. Members may differ in it.
@@ -139,7 +140,7 @@ fn append_restored(last: &SnapshotMeta, log: &mut Log<Disk>) -> Result<(), Stora
         index: last.index + 1,
         term: last.term,
         time_us: last.time_us,
-        proposer: 0,
+        proposer: Proposer::NONE,
         token: 0,
         kind: KIND_RESTORED,
     };

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  0        8        12    14      16    24       32            40
-//!  ├ magic ─┼ crc32c ┼ ver ┼ cause ┼ by ─┼ known ─┼ incarnation ┤
+//!  ├ magic ─┼ crc32c ┼ ver ┼ cause ┼ by ─┼mismatch┼ incarnation ┤
 //! ```
 //!
 //! The danger: a node starts with an empty directory, because its volume is not mounted. A peer
@@ -22,6 +22,7 @@ use ringraft_session::NodeId;
 
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
+use crate::identifiers::Incarnation;
 use crate::medium::Dir;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
@@ -38,11 +39,25 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr excl\n");
 pub struct Exclusion {
     /// The peer; `NodeId::NONE` if the file is damaged.
     pub by: NodeId,
-    /// The incarnation that the peer expects of this node; with [`ExclusionCause::Diverged`], the
-    /// index of the conflict.
-    pub known: u64,
+    /// Where this directory differs from what the peer knows.
+    pub mismatch: Mismatch,
     /// The incarnation that it refused.
-    pub incarnation: u64,
+    pub incarnation: Incarnation,
+}
+
+/// Where an excluded directory differs from what a peer knows. The file holds only the number:
+/// [`ExclusionCause::Diverged`] goes with `Entry`, and every other cause with `Directory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// The peer expects this directory of the node, if it knows any.
+    Directory(Incarnation),
+    /// The two logs have different entries at this index.
+    Entry(u64),
+}
+
+impl Mismatch {
+    /// The peer expects no particular directory.
+    pub const NONE: Self = Self::Directory(Incarnation::NONE);
 }
 
 /// Why a node takes no part.
@@ -92,8 +107,9 @@ impl Exclusion {
         let mut out = [0; LEN];
         out[14] = cause as u8;
         out[16..24].copy_from_slice(&self.by.to_u64().to_le_bytes());
-        out[24..32].copy_from_slice(&self.known.to_le_bytes());
-        out[32..40].copy_from_slice(&self.incarnation.to_le_bytes());
+        let (Mismatch::Directory(Incarnation(number)) | Mismatch::Entry(number)) = self.mismatch;
+        out[24..32].copy_from_slice(&number.to_le_bytes());
+        out[32..40].copy_from_slice(&self.incarnation.0.to_le_bytes());
         small_file::write_header(&mut out, MAGIC, VERSION);
         out
     }
@@ -102,10 +118,15 @@ impl Exclusion {
     fn decode(bytes: &[u8; LEN]) -> Option<Self> {
         let is_intact =
             small_file::is_intact(bytes, MAGIC) && small_file::version(bytes) == VERSION;
+        let mismatch = if bytes[14] == ExclusionCause::Diverged as u8 {
+            Mismatch::Entry(u64_at(bytes, 24))
+        } else {
+            Mismatch::Directory(Incarnation(u64_at(bytes, 24)))
+        };
         is_intact.then(|| Self {
             by: NodeId::from_u64(u64_at(bytes, 16)).unwrap_or(NodeId::NONE),
-            known: u64_at(bytes, 24),
-            incarnation: u64_at(bytes, 32),
+            mismatch,
+            incarnation: Incarnation(u64_at(bytes, 32)),
         })
     }
 
@@ -116,8 +137,8 @@ impl Exclusion {
         }
         let damaged = Self {
             by: NodeId::NONE,
-            known: 0,
-            incarnation: 0,
+            mismatch: Mismatch::NONE,
+            incarnation: Incarnation::NONE,
         };
         let path = dir.path(EXCLUDED_NAME);
         let file = dir.open(EXCLUDED_NAME).doing("open", &path)?;
@@ -150,8 +171,8 @@ mod tests {
 
     const EXCLUSION: Exclusion = Exclusion {
         by: NodeId(1),
-        known: 20,
-        incarnation: 21,
+        mismatch: Mismatch::Directory(Incarnation(20)),
+        incarnation: Incarnation(21),
     };
 
     fn read(memory: &Memory) -> Option<Exclusion> {

@@ -24,6 +24,7 @@ use crate::error::{Doing, StorageError};
 use crate::files::identity::{Identity, IdentityFile};
 use crate::files::meta::{META_NAME, Vote};
 use crate::files::{needs_journal, small_file};
+use crate::identifiers::Incarnation;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
@@ -47,7 +48,7 @@ const GIVING_UP: u8 = 8;
 pub(crate) struct HealFile<D> {
     dir: D,
     sync: bool,
-    incarnation: u64,
+    incarnation: Incarnation,
     loss: Option<DataLoss>,
     /// Damaged records are being cut off, and the recorded loss was measured while all of them were
     /// still there.
@@ -193,7 +194,7 @@ pub(crate) fn remove<D: Dir>(dir: &D, sync: bool) -> Result<(), StorageError> {
 /// directory replaces a lost one. Durable when it returns.
 pub(crate) fn begin_giving_up<D: Dir>(
     dir: &D,
-    incarnation: u64,
+    incarnation: Incarnation,
     sync: bool,
 ) -> Result<bool, StorageError> {
     let names = dir.list("").doing("list", &dir.path(""))?;
@@ -207,7 +208,7 @@ pub(crate) fn begin_giving_up<D: Dir>(
 
 /// Whether the file, which exists, is left from an interrupted giving up. A start has to remove it:
 /// the node knows no members any more, so it could never settle a lost vote.
-pub(crate) fn is_leftover<D: Dir>(dir: &D, incarnation: u64) -> Result<bool, StorageError> {
+pub(crate) fn is_leftover<D: Dir>(dir: &D, incarnation: Incarnation) -> Result<bool, StorageError> {
     // Earlier releases set no mark, but the file of a replacement is as old as its directory.
     let is_older = |(loss, progress): (DataLoss, u8)| progress & GIVING_UP != 0 || loss.replaces;
     Ok(read_file(dir, incarnation)?.is_some_and(is_older)
@@ -219,14 +220,14 @@ fn publish<D: Dir>(
     dir: &D,
     loss: &DataLoss,
     progress: u8,
-    incarnation: u64,
+    incarnation: Incarnation,
     sync: bool,
 ) -> Result<(), StorageError> {
     let bytes = encode(loss, progress, incarnation);
     small_file::replace_file(dir, HEAL_NAME, LEN as u64, &bytes, &[0], sync)
 }
 
-fn encode(loss: &DataLoss, progress: u8, incarnation: u64) -> [u8; LEN] {
+fn encode(loss: &DataLoss, progress: u8, incarnation: Incarnation) -> [u8; LEN] {
     let mut out = [0; LEN];
     out[14] = progress;
     for (is_set, flag) in [(loss.vote_lost, VOTE_LOST), (loss.replaces, REPLACES)] {
@@ -234,7 +235,7 @@ fn encode(loss: &DataLoss, progress: u8, incarnation: u64) -> [u8; LEN] {
     }
     out[16..24].copy_from_slice(&loss.upto.to_le_bytes());
     out[24..32].copy_from_slice(&loss.term.to_le_bytes());
-    out[32..40].copy_from_slice(&incarnation.to_le_bytes());
+    out[32..40].copy_from_slice(&incarnation.0.to_le_bytes());
     small_file::write_header(&mut out, MAGIC, VERSION);
     out
 }
@@ -251,7 +252,7 @@ pub(crate) const UNKNOWN: DataLoss = DataLoss {
 /// Writes the file of a new directory that replaces a lost one. Durable when it returns.
 pub(crate) fn create_for_replacement<D: Dir>(
     dir: &D,
-    incarnation: u64,
+    incarnation: Incarnation,
     sync: bool,
 ) -> Result<(), StorageError> {
     let loss = DataLoss {
@@ -266,7 +267,7 @@ pub(crate) fn create_for_replacement<D: Dir>(
 pub(crate) fn create_for_lost_records<D: Dir>(
     dir: &D,
     (upto, term): (u64, u64),
-    incarnation: u64,
+    incarnation: Incarnation,
     sync: bool,
 ) -> Result<(), StorageError> {
     let loss = DataLoss {
@@ -282,7 +283,7 @@ pub(crate) fn create_for_lost_records<D: Dir>(
 /// damaged.
 pub(crate) fn read_file<D: Dir>(
     dir: &D,
-    incarnation: u64,
+    incarnation: Incarnation,
 ) -> Result<Option<(DataLoss, u8)>, StorageError> {
     let path = dir.path(HEAL_NAME);
     let file = dir.open(HEAL_NAME).doing("open", &path)?;
@@ -299,7 +300,7 @@ pub(crate) fn read_file<D: Dir>(
     }
     small_file::check_version(&bytes, VERSION, &path)?;
     // A file of another directory got here by mistake. It says nothing about this one.
-    let is_own = u64_at(&bytes, 32) == incarnation;
+    let is_own = Incarnation(u64_at(&bytes, 32)) == incarnation;
     let loss = DataLoss {
         upto: u64_at(&bytes, 16),
         term: u64_at(&bytes, 24),

@@ -19,6 +19,7 @@ use crate::files::creation::Creation;
 use crate::files::machine_format::{MachineFormat, ServiceName};
 use crate::files::old_identity::OldIdentity;
 use crate::files::small_file::{self, COPY_LEN, Copies};
+use crate::identifiers::Incarnation;
 use crate::medium::Dir;
 use crate::medium::disk::Disk;
 use crate::membership::{MAX_BYTES, Membership, MembershipError, node_id_at};
@@ -45,7 +46,7 @@ pub struct Identity {
     pub node_id: NodeId,
     /// A random number drawn when the directory was created. It tells a wiped and refilled
     /// directory from the one it replaced.
-    pub incarnation: u64,
+    pub incarnation: Incarnation,
     /// [`Options::machine`](crate::Options::machine) at creation.
     pub machine: MachineFormat,
 }
@@ -83,7 +84,7 @@ impl IdentityFile {
         out[28..30].copy_from_slice(&id.machine.kind.to_le_bytes());
         out[30..32].copy_from_slice(&id.machine.version.to_le_bytes());
         out[32..40].copy_from_slice(&id.node_id.to_u64().to_le_bytes());
-        out[40..48].copy_from_slice(&id.incarnation.to_le_bytes());
+        out[40..48].copy_from_slice(&id.incarnation.0.to_le_bytes());
         out[HEAD..HEAD + founding.len()].copy_from_slice(&founding);
         out[CREATION_AT..SERVICE_AT].copy_from_slice(&creation.encode());
         let service = id.machine.service.as_bytes();
@@ -101,7 +102,7 @@ impl IdentityFile {
             cluster_id: u64_at(bytes, 16),
             group_id: u32_at(bytes, 24),
             node_id: node_id_at(bytes, 32)?,
-            incarnation: u64_at(bytes, 40),
+            incarnation: Incarnation(u64_at(bytes, 40)),
             machine: MachineFormat {
                 kind: u16_at(bytes, 28),
                 version: u16_at(bytes, 30),

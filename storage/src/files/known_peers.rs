@@ -17,7 +17,7 @@
 //! the file holds two copies. One bad copy is restored from the other; without both the node does
 //! not start.
 //!
-//! The membership's `founding` number is 0 on a node that founded the group. A node that joins
+//! The membership's history id is 0 on a node that founded the group. A node that joins
 //! takes it from the first member that it hears, because the log that it receives may begin with
 //! members from before a reset. A node whose members were reset has the new number here before its
 //! log says so, and one that skips a command by order of an operator has the number that follows
@@ -34,6 +34,7 @@ use ringraft_session::NodeId;
 use crate::error::StorageError;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::small_file::{self, COPY_LEN, Copies};
+use crate::identifiers::{HistoryId, Incarnation};
 use crate::medium::Dir;
 use crate::membership::{Member, Membership, MembershipError};
 use crate::record::{u16_at, u64_at};
@@ -58,23 +59,23 @@ pub struct KnownPeers<D: Dir> {
 /// The content of the file, in less memory than the [`Membership`] that encodes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Known {
-    founding: u64,
+    history: HistoryId,
     /// The index of the command that was skipped last, or 0.
     skipped: u64,
     /// [`KnownPeers::level`]
     level: u8,
-    peers: Box<[(NodeId, u64)]>,
-    ancestors: Box<[u64]>,
+    peers: Box<[(NodeId, Incarnation)]>,
+    ancestors: Box<[HistoryId]>,
 }
 
 /// The fields of the file: the membership, the level and the ancestors.
-type Fields = (Membership, u8, Box<[u64]>);
+type Fields = (Membership, u8, Box<[HistoryId]>);
 
 impl Known {
     fn of((stored, level, ancestors): Fields) -> Self {
         let peers = stored.members().iter();
         Self {
-            founding: stored.founding,
+            history: stored.history,
             skipped: stored.index,
             level,
             ancestors,
@@ -88,7 +89,7 @@ impl Known {
             incarnation,
             ..Member::default()
         });
-        Membership::new(self.founding, self.skipped, peers.collect())
+        Membership::new(self.history, self.skipped, peers.collect())
     }
 }
 
@@ -118,14 +119,14 @@ impl<D: Dir> KnownPeers<D> {
     }
 
     /// The pairs `(node, incarnation)`, ordered by node.
-    pub fn list(&self) -> Vec<(NodeId, u64)> {
+    pub fn list(&self) -> Vec<(NodeId, Incarnation)> {
         self.known.peers.to_vec()
     }
 
     /// The group that this directory has joined, or that it is since its members were reset
-    /// ([`Membership::founding`]); 0 if neither has happened.
-    pub fn founding(&self) -> u64 {
-        self.known.founding
+    /// ([`Membership::history`]); [`HistoryId::NONE`] if neither has happened.
+    pub fn history(&self) -> HistoryId {
+        self.known.history
     }
 
     /// A format level that each known peer had reached when it was recorded; 0 if an earlier
@@ -136,42 +137,42 @@ impl<D: Dir> KnownPeers<D> {
 
     /// The histories from which this directory's members were reset, the parent first. Earlier
     /// releases have recorded none.
-    pub fn ancestors(&self) -> &[u64] {
+    pub fn ancestors(&self) -> &[HistoryId] {
         &self.known.ancestors
     }
 
     /// Whether the directory has met a peer, joined a group, or had its members reset.
     pub fn has_history(&self) -> bool {
         let has_skipped = self.known.skipped > 0;
-        !self.known.peers.is_empty() || self.known.founding != 0 && !has_skipped
+        !self.known.peers.is_empty() || self.known.history.is_some() && !has_skipped
     }
 
     /// Records the group that this directory joins. Durable when it returns.
     ///
     /// # Errors
     /// The file could not be written. Nothing has changed.
-    pub fn join(&mut self, founding: u64) -> Result<(), StorageError> {
+    pub fn join(&mut self, history: HistoryId) -> Result<(), StorageError> {
         let mut known = self.known.clone();
-        known.founding = founding;
+        known.history = history;
         self.replace(known)
     }
 
-    /// Records that the command at `index` is skipped, so that this directory belongs to the group
-    /// `founding` from now on. Durable when it returns.
-    pub(crate) fn skip(&mut self, founding: u64, index: u64) -> Result<(), StorageError> {
+    /// Records that the command at `index` is skipped, so that this directory belongs to
+    /// `history` from now on. Durable when it returns.
+    pub(crate) fn skip(&mut self, history: HistoryId, index: u64) -> Result<(), StorageError> {
         let mut known = self.known.clone();
-        (known.founding, known.skipped) = (founding, index);
+        (known.history, known.skipped) = (history, index);
         self.replace(known)
     }
 
-    /// Records that this node goes on alone, as the group `founding`: it knows no peer any more,
+    /// Records that this node goes on alone, with this `history`: it knows no peer any more,
     /// and refuses the members from before. Durable when it returns.
     ///
     /// # Errors
     /// The file could not be written. Nothing has changed.
-    pub fn reset(&mut self, founding: u64) -> Result<(), StorageError> {
+    pub fn reset(&mut self, history: HistoryId) -> Result<(), StorageError> {
         self.replace(Known {
-            founding,
+            history,
             ..Known::default()
         })
     }
@@ -181,9 +182,13 @@ impl<D: Dir> KnownPeers<D> {
     ///
     /// # Errors
     /// As for `reset`.
-    pub fn reset_from(&mut self, parent: u64, founding: u64) -> Result<(), StorageError> {
+    pub fn reset_from(
+        &mut self,
+        parent: HistoryId,
+        history: HistoryId,
+    ) -> Result<(), StorageError> {
         self.replace(Known {
-            founding,
+            history,
             ancestors: ancestors_after_reset(parent, &self.known.ancestors),
             ..Known::default()
         })
@@ -195,7 +200,7 @@ impl<D: Dir> KnownPeers<D> {
     /// # Errors
     /// The file could not be written. The known peers are those from before, and the new ones must
     /// not be counted.
-    pub fn record(&mut self, incarnations: &[(NodeId, u64)]) -> Result<(), StorageError> {
+    pub fn record(&mut self, incarnations: &[(NodeId, Incarnation)]) -> Result<(), StorageError> {
         self.record_with_level(incarnations, 0)
     }
 
@@ -205,7 +210,7 @@ impl<D: Dir> KnownPeers<D> {
     /// As for `record`.
     pub fn record_with_level(
         &mut self,
-        incarnations: &[(NodeId, u64)],
+        incarnations: &[(NodeId, Incarnation)],
         level: u8,
     ) -> Result<(), StorageError> {
         self.record_and_retain(incarnations, level, |_| true)
@@ -218,7 +223,7 @@ impl<D: Dir> KnownPeers<D> {
     /// As for `record`.
     pub fn record_and_retain(
         &mut self,
-        incarnations: &[(NodeId, u64)],
+        incarnations: &[(NodeId, Incarnation)],
         level: u8,
         keeps: impl Fn(NodeId) -> bool,
     ) -> Result<(), StorageError> {
@@ -274,19 +279,19 @@ impl<D: Dir> KnownPeers<D> {
 }
 
 /// The ancestors of a history that continues `parent`, whose own ancestors are `earlier`.
-pub fn ancestors_after_reset(parent: u64, earlier: &[u64]) -> Box<[u64]> {
+pub fn ancestors_after_reset(parent: HistoryId, earlier: &[HistoryId]) -> Box<[HistoryId]> {
     let all = [parent].into_iter().chain(earlier.iter().copied());
     all.take(MAX_ANCESTORS).collect()
 }
 
-fn encode(known: &Membership, level: u8, ancestors: &[u64]) -> [u8; COPY_LEN] {
+fn encode(known: &Membership, level: u8, ancestors: &[HistoryId]) -> [u8; COPY_LEN] {
     let known = known.encode();
     let mut out = [0; COPY_LEN];
     out[14..16].copy_from_slice(&(known.len() as u16).to_le_bytes());
     out[HEAD..HEAD + known.len()].copy_from_slice(&known);
     let (fields, _) = out[ANCESTORS_AT..].as_chunks_mut();
-    for (field, number) in fields.iter_mut().zip(ancestors) {
-        *field = number.to_le_bytes();
+    for (field, ancestor) in fields.iter_mut().zip(ancestors) {
+        *field = ancestor.0.to_le_bytes();
     }
     out[COPY_LEN - 1] = level;
     small_file::write_header(&mut out, MAGIC, VERSION);
@@ -295,8 +300,8 @@ fn encode(known: &Membership, level: u8, ancestors: &[u64]) -> [u8; COPY_LEN] {
 
 fn decode(bytes: &[u8; COPY_LEN]) -> Result<Fields, MembershipError> {
     let known = Membership::read(&bytes[HEAD..], u16_at(bytes, 14).into())?;
-    let ancestors = (0..MAX_ANCESTORS).map(|at| u64_at(bytes, ANCESTORS_AT + 8 * at));
-    let ancestors = ancestors.take_while(|number| *number != 0).collect();
+    let ancestors = (0..MAX_ANCESTORS).map(|at| HistoryId(u64_at(bytes, ANCESTORS_AT + 8 * at)));
+    let ancestors = ancestors.take_while(|it| it.is_some()).collect();
     Ok((known, bytes[COPY_LEN - 1], ancestors))
 }
 
@@ -329,7 +334,7 @@ mod tests {
         let mut peers = open(&memory).expect("no peer is known");
         for (peer, level, lowest) in [(2, 5, 5), (3, 2, 2), (4, 5, 2)] {
             peers
-                .record_with_level(&[(NodeId(peer), 1)], level)
+                .record_with_level(&[(NodeId(peer), Incarnation(1))], level)
                 .expect("written");
             peers.record(&[]).expect("nothing is new");
             assert_eq!(open(&memory).expect("sound").level(), lowest);
@@ -341,16 +346,23 @@ mod tests {
         let memory = Memory::new(1);
         let mut peers = open(&memory).expect("no peer is known");
         assert_eq!(peers.list(), []);
-        peers.record(&[(NodeId(3), 30)]).expect("written");
-        peers.record(&[(NodeId(2), 20)]).expect("written");
+        peers
+            .record(&[(NodeId(3), Incarnation(30))])
+            .expect("written");
+        peers
+            .record(&[(NodeId(2), Incarnation(20))])
+            .expect("written");
         let steps = memory.steps();
         peers
-            .record(&[(NodeId(2), 20), (NodeId(3), 30)])
+            .record(&[(NodeId(2), Incarnation(20)), (NodeId(3), Incarnation(30))])
             .expect("known");
         assert_eq!(memory.steps(), steps, "nothing is written");
 
         let peers = open(&memory.power_cut(Loss::All)).expect("sound");
-        assert_eq!(peers.list(), [(NodeId(2), 20), (NodeId(3), 30)]);
+        assert_eq!(
+            peers.list(),
+            [(NodeId(2), Incarnation(20)), (NodeId(3), Incarnation(30))]
+        );
     }
 
     #[test]
@@ -360,17 +372,17 @@ mod tests {
             let memory = Memory::new(1);
             let mut peers = open(&memory).expect("no peer is known");
             peers
-                .record(&[(NodeId(2), 20), (NodeId(3), 30)])
+                .record(&[(NodeId(2), Incarnation(20)), (NodeId(3), Incarnation(30))])
                 .expect("written");
             memory.fail_at(memory.steps() + steps, Fault::PowerOff);
-            let replaced = peers.record(&[(NodeId(2), 21)]);
+            let replaced = peers.record(&[(NodeId(2), Incarnation(21))]);
             for seed in 0..16 {
                 let left = open(&memory.power_cut(Loss::Random(seed))).expect("sound");
                 let pairs = left.list();
-                assert_eq!(pairs[1], (NodeId(3), 30), "step {steps}");
-                let is_old = replaced.is_err() && pairs[0] == (NodeId(2), 20);
+                assert_eq!(pairs[1], (NodeId(3), Incarnation(30)), "step {steps}");
+                let is_old = replaced.is_err() && pairs[0] == (NodeId(2), Incarnation(20));
                 assert!(
-                    is_old || pairs[0] == (NodeId(2), 21),
+                    is_old || pairs[0] == (NodeId(2), Incarnation(21)),
                     "step {steps}: {left:?}"
                 );
             }
@@ -379,7 +391,7 @@ mod tests {
             }
             assert_eq!(
                 peers.list(),
-                [(NodeId(2), 20), (NodeId(3), 30)],
+                [(NodeId(2), Incarnation(20)), (NodeId(3), Incarnation(30))],
                 "the old one is known then"
             );
             steps += 1;
@@ -393,21 +405,31 @@ mod tests {
         loop {
             let memory = Memory::new(1);
             let mut peers = open(&memory).expect("no peer is known");
-            peers.record(&[(NodeId(2), 20)]).expect("written");
+            peers
+                .record(&[(NodeId(2), Incarnation(20))])
+                .expect("written");
             memory.fail_at(memory.steps() + steps, Fault::PowerOff);
-            let met = peers.record(&[(NodeId(3), 30), (NodeId(4), 40)]);
+            let met = peers.record(&[(NodeId(3), Incarnation(30)), (NodeId(4), Incarnation(40))]);
             for seed in 0..16 {
                 let left = open(&memory.power_cut(Loss::Random(seed))).expect("sound");
                 let least: &[_] = match met {
-                    Ok(()) => &[(NodeId(2), 20), (NodeId(3), 30), (NodeId(4), 40)],
-                    Err(_) => &[(NodeId(2), 20)],
+                    Ok(()) => &[
+                        (NodeId(2), Incarnation(20)),
+                        (NodeId(3), Incarnation(30)),
+                        (NodeId(4), Incarnation(40)),
+                    ],
+                    Err(_) => &[(NodeId(2), Incarnation(20))],
                 };
                 assert!(left.list().starts_with(least), "step {steps}: {left:?}");
             }
             if met.is_ok() {
                 break;
             }
-            assert_eq!(peers.list(), [(NodeId(2), 20)], "it is not known then");
+            assert_eq!(
+                peers.list(),
+                [(NodeId(2), Incarnation(20))],
+                "it is not known then"
+            );
             steps += 1;
         }
         assert!(steps >= 4, "only {steps} steps");
@@ -417,17 +439,19 @@ mod tests {
     fn the_group_is_kept_with_the_peers_and_replaced_by_a_reset() {
         let memory = Memory::new(1);
         let mut peers = open(&memory).expect("no peer is known");
-        assert_eq!(peers.founding(), 0);
-        peers.join(0xF0).expect("written");
-        peers.record(&[(NodeId(2), 20)]).expect("written");
+        assert_eq!(peers.history(), HistoryId::NONE);
+        peers.join(HistoryId(0xF0)).expect("written");
+        peers
+            .record(&[(NodeId(2), Incarnation(20))])
+            .expect("written");
         let mut peers = open(&memory.power_cut(Loss::All)).expect("sound");
         assert_eq!(
-            (peers.founding(), peers.list()),
-            (0xF0, vec![(NodeId(2), 20)])
+            (peers.history(), peers.list()),
+            (HistoryId(0xF0), vec![(NodeId(2), Incarnation(20))])
         );
-        peers.reset(0xF1).expect("written");
+        peers.reset(HistoryId(0xF1)).expect("written");
         let peers = open(&peers.dir.power_cut(Loss::All)).expect("sound");
-        assert_eq!((peers.founding(), peers.list()), (0xF1, vec![]));
+        assert_eq!((peers.history(), peers.list()), (HistoryId(0xF1), vec![]));
     }
 
     #[test]
@@ -435,7 +459,9 @@ mod tests {
         for at in [0, 8, 13, 14, 20, 4000] {
             let memory = Memory::new(1);
             let mut peers = open(&memory).expect("no peer is known");
-            peers.record(&[(NodeId(2), 20)]).expect("written");
+            peers
+                .record(&[(NodeId(2), Incarnation(20))])
+                .expect("written");
             let flip = |at: usize| {
                 let flip = |bytes: &mut [u8]| bytes[at] ^= 4;
                 memory.damage(PEERS_NAME, flip).expect("damaged");
@@ -443,12 +469,12 @@ mod tests {
             for at in [at, at + COPY_LEN] {
                 flip(at);
                 let mut peers = open(&memory).expect("the other copy is good");
-                assert_eq!(peers.list(), [(NodeId(2), 20)]);
+                assert_eq!(peers.list(), [(NodeId(2), Incarnation(20))]);
                 assert!(peers.repair_copies().expect("written"), "{at}");
                 let mut peers = open(&memory.power_cut(Loss::All)).expect("sound");
                 assert_eq!(
                     (peers.list(), peers.copies),
-                    (vec![(NodeId(2), 20)], Copies::Both)
+                    (vec![(NodeId(2), Incarnation(20))], Copies::Both)
                 );
                 assert!(!peers.repair_copies().expect("nothing to do"));
             }

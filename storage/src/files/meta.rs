@@ -22,6 +22,7 @@ use ringraft_session::NodeId;
 
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::small_file;
+use crate::identifiers::Incarnation;
 use crate::medium::File;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::is_medium_error;
@@ -63,7 +64,7 @@ pub(crate) struct MetaState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) sequence: u64,
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
     pub(crate) state: MetaState,
 }
 
@@ -89,7 +90,7 @@ impl Slot {
         let (reset_index, reset_term) = reset_to.unwrap_or_default();
         let index = truncate_after.unwrap_or(reset_index);
         out[40..48].copy_from_slice(&index.to_le_bytes());
-        out[48..56].copy_from_slice(&self.incarnation.to_le_bytes());
+        out[48..56].copy_from_slice(&self.incarnation.0.to_le_bytes());
         out[56..64].copy_from_slice(&reset_term.to_le_bytes());
         small_file::write_header(&mut out, MAGIC, VERSION);
         out
@@ -113,7 +114,7 @@ impl Slot {
             truncate_after: flag(TRUNCATE, 40),
             reset_to: flag(RESET, 40).map(|index| (index, u64_at(bytes, 56))),
         };
-        let (sequence, incarnation) = (u64_at(bytes, 16), u64_at(bytes, 48));
+        let (sequence, incarnation) = (u64_at(bytes, 16), Incarnation(u64_at(bytes, 48)));
         Ok(Some(Slot {
             sequence,
             incarnation,
@@ -131,7 +132,7 @@ pub(crate) struct Meta<F> {
     /// The state last written, until it is durable.
     written_state: Option<Box<MetaState>>,
     durable_state: MetaState,
-    incarnation: u64,
+    incarnation: Incarnation,
     /// Sequence of the slot last written. Slot number: `sequence % 2`.
     sequence: u64,
     /// Sequence of the slot with the last durable state.
@@ -142,7 +143,7 @@ pub(crate) struct Meta<F> {
 
 impl<F: File> Meta<F> {
     /// Initializes a new file. The caller makes it durable.
-    pub(crate) fn create(file: F, incarnation: u64) -> Result<Meta<F>, StorageError> {
+    pub(crate) fn create(file: F, incarnation: Incarnation) -> Result<Meta<F>, StorageError> {
         let state = MetaState::default();
         for sequence in 0..2 {
             let slot = Slot {
@@ -163,7 +164,7 @@ impl<F: File> Meta<F> {
     }
 
     /// Reads the file. Also returns whether one slot was bad.
-    pub(crate) fn open(file: F, incarnation: u64) -> Result<(Meta<F>, bool), StorageError> {
+    pub(crate) fn open(file: F, incarnation: Incarnation) -> Result<(Meta<F>, bool), StorageError> {
         let path = file.path();
         let slots = read_slots(&file)?;
         let bad_slot = slots.contains(&None);
@@ -181,8 +182,8 @@ impl<F: File> Meta<F> {
             return Err(StorageError::Foreign {
                 path: path.into(),
                 kind: "incarnation",
-                found: slot.incarnation,
-                expected: incarnation,
+                found: slot.incarnation.0,
+                expected: incarnation.0,
                 advice: CHECK_DIRECTORY.into(),
             });
         }
@@ -336,14 +337,17 @@ mod tests {
     fn new_file() -> (Memory, Meta<MemoryFile>) {
         let memory = Memory::new(1);
         let file = memory.create(META_NAME, META_LEN).expect("created");
-        let meta = Meta::create(file, 42).expect("written");
+        let meta = Meta::create(file, Incarnation(42)).expect("written");
         meta.file.sync().expect("synced");
         memory.sync_dir("").expect("synced");
         (memory, meta)
     }
 
     fn reopen(memory: &Memory) -> Result<(Meta<MemoryFile>, bool), StorageError> {
-        Meta::open(memory.open(META_NAME).expect("it is there"), 42)
+        Meta::open(
+            memory.open(META_NAME).expect("it is there"),
+            Incarnation(42),
+        )
     }
 
     fn save(meta: &mut Meta<MemoryFile>, state: MetaState) {
@@ -423,7 +427,7 @@ mod tests {
         let (memory, _) = new_file();
         let file = memory.open(META_NAME).expect("it is there");
         assert!(matches!(
-            Meta::open(file, 43),
+            Meta::open(file, Incarnation(43)),
             Err(StorageError::Foreign { .. })
         ));
     }

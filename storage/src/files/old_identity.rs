@@ -13,6 +13,7 @@ use ringraft_session::NodeId;
 
 use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};
+use crate::identifiers::Incarnation;
 use crate::medium::Dir;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::record::{u32_at, u64_at};
@@ -28,7 +29,7 @@ pub(crate) struct OldIdentity {
     pub(crate) cluster_id: u64,
     pub(crate) group_id: u32,
     pub(crate) node_id: NodeId,
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
     /// All converted files are durable, and some may have replaced the old ones.
     pub(crate) is_committed: bool,
 }
@@ -47,7 +48,7 @@ impl OldIdentity {
                 cluster_id: u64_at(&bytes, 16),
                 group_id: u32_at(&bytes, 24),
                 node_id,
-                incarnation: u64_at(&bytes, 40),
+                incarnation: Incarnation(u64_at(&bytes, 40)),
                 is_committed: version == COMMITTED,
             })
         })
@@ -59,7 +60,7 @@ impl OldIdentity {
         copy[16..24].copy_from_slice(&self.cluster_id.to_le_bytes());
         copy[24..28].copy_from_slice(&self.group_id.to_le_bytes());
         copy[32..40].copy_from_slice(&self.node_id.to_u64().to_le_bytes());
-        copy[40..48].copy_from_slice(&self.incarnation.to_le_bytes());
+        copy[40..48].copy_from_slice(&self.incarnation.0.to_le_bytes());
         small_file::write_header(&mut copy[..LEN], MAGIC, COMMITTED);
         small_file::replace_copies(dir, name, &copy, true)
     }

@@ -2,6 +2,7 @@
 
 use crate::damage::Damage;
 use crate::error::{Doing, StorageError};
+use crate::identifiers::Incarnation;
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
 use crate::medium::{Dir, File};
@@ -75,7 +76,7 @@ pub struct SegmentReport {
 /// Describes all files in `log/`, in the order of their names.
 pub(super) fn all<D: Dir>(
     dir: &D,
-    incarnation: Option<u64>,
+    incarnation: Option<Incarnation>,
 ) -> Result<Vec<SegmentReport>, StorageError> {
     let mut names = dir.list("log").doing("list", &dir.path("log"))?;
     names.sort_unstable();
@@ -95,7 +96,7 @@ pub(super) fn all<D: Dir>(
 fn one<D: Dir>(
     dir: &D,
     name: &str,
-    incarnation: Option<u64>,
+    incarnation: Option<Incarnation>,
 ) -> Result<SegmentReport, StorageError> {
     let file = format!("log/{name}");
     let path = dir.path(&file);
@@ -169,7 +170,7 @@ impl SegmentReport {
         source: &mut SegmentReader<F>,
         header: &SegmentHeader,
         seq: u64,
-        incarnation: Option<u64>,
+        incarnation: Option<Incarnation>,
     ) -> Result<(), StorageError> {
         (self.base, self.prev_term) = (header.base, header.prev_term);
         if header.state == State::Spare {

@@ -6,12 +6,13 @@ use std::ops::ControlFlow;
 
 use crate::entries::EntryReader;
 use crate::error::StorageError;
+use crate::identifiers::HistoryId;
 use crate::inspect::dump::{Dumped, dump_as_stored};
 use crate::inspect::{Inspection, Outcome};
 use crate::medium::Dir;
 use crate::record::{KIND_CLAIM, KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
 use crate::recovery::segments::seq_of;
-use crate::recovery::skip_command::{SkipCommand, SkippedRecord, founding_after};
+use crate::recovery::skip_command::{SkipCommand, SkippedRecord};
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
 
 /// The state, in one directory, of a command that is to be skipped.
@@ -112,16 +113,16 @@ pub fn skippable<D: Dir>(
         return Err(NotSkippable::NoSuchEntry { last: *last });
     }
     let peers = inspection.peers.value();
-    let recorded = peers.map_or(0, |peers| peers.founding);
+    let recorded = peers.map_or(HistoryId::NONE, |peers| peers.history);
     let members = inspection.membership_in_force();
-    let founding = match (recorded, members) {
-        (0, Some(members)) => members.founding,
-        (0, None) => return Err(NotSkippable::NoLog),
+    let history = match (recorded, members) {
+        (HistoryId::NONE, Some(members)) => members.history,
+        (HistoryId::NONE, None) => return Err(NotSkippable::NoLog),
         (recorded, _) => recorded,
     };
     let mut order = SkipCommand {
         index,
-        founding: founding_after(founding, index),
+        history: history.after_skip(index),
         record: None,
     };
     if peers.is_some_and(|peers| peers.index == index) {

@@ -9,6 +9,7 @@ use crate::files::identity::IdentityFile;
 use crate::files::known_peers;
 use crate::files::meta;
 use crate::files::small_file::Copies;
+use crate::identifiers::Incarnation;
 use crate::medium::Dir;
 use crate::membership::Membership;
 
@@ -70,7 +71,7 @@ pub struct SlotReport {
     /// The log was being replaced by the snapshot at this index and term.
     pub reset_to: Option<(u64, u64)>,
     /// The incarnation of the directory.
-    pub incarnation: u64,
+    pub incarnation: Incarnation,
 }
 
 /// The file `meta`.
@@ -135,12 +136,12 @@ pub(super) fn peers<D: Dir>(dir: &D, there: bool) -> Result<SmallFile<Membership
 pub(super) fn heal<D: Dir>(
     dir: &D,
     there: bool,
-    incarnation: Option<u64>,
+    incarnation: Option<Incarnation>,
 ) -> Result<SmallFile<DataLoss>, StorageError> {
     if !there {
         return Ok(SmallFile::Missing);
     }
-    let incarnation = incarnation.unwrap_or(0);
+    let incarnation = incarnation.unwrap_or(Incarnation::NONE);
     match heal::read_file(dir, incarnation) {
         // An identity that cannot be read has a report of its own.
         Ok(Some(_)) if matches!(heal::is_leftover(dir, incarnation), Ok(true)) => {

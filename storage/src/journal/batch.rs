@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender};
 
 use crate::buffer;
+use crate::identifiers::Incarnation;
 use crate::journal::dir::SECTOR;
 use crate::journal::format::{self, BATCH_HEADER_LEN, Kind, NAMES};
 use crate::journal::health::Health;
@@ -18,7 +19,7 @@ use crate::warnings::{OrWarn, Survived, warn};
 
 /// The sectors of a file that were written since its last flush.
 pub(super) struct Written<'a, F> {
-    pub(super) incarnation: u64,
+    pub(super) incarnation: Incarnation,
     pub(super) file: &'a F,
     pub(super) map: Option<&'a Map>,
     pub(super) range: Range<u64>,
@@ -42,7 +43,7 @@ impl<F: File> Written<'_, F> {
 /// A file that is flushed beside the batch.
 struct SeparateFlush<F> {
     file: F,
-    incarnation: u64,
+    incarnation: Incarnation,
     outcome: io::Result<()>,
     /// The log that asked for it, as an index.
     ticket: usize,
@@ -179,7 +180,13 @@ impl<F> Batch<F> {
         self.forgotten.clear();
     }
 
-    pub(super) fn put(&mut self, kind: Kind, file: (u64, &[u8]), value: u64, len: usize) -> usize {
+    pub(super) fn put(
+        &mut self,
+        kind: Kind,
+        file: (Incarnation, &[u8]),
+        value: u64,
+        len: usize,
+    ) -> usize {
         let at = self.bytes.len();
         debug_assert!(BATCH_HEADER_LEN <= at, "an entry at {at}, in the header");
         self.count += 1;
@@ -191,7 +198,7 @@ impl<F> Batch<F> {
         // A flush covers only the entries that existed when it began.
         let next = self.end();
         debug_assert!(below <= next, "entry {next} forgets those below {below}");
-        let at = self.put(Kind::Forget, (0, name), below, 0);
+        let at = self.put(Kind::Forget, (Incarnation::NONE, name), below, 0);
         let name = name.into();
         self.forgotten.push(Forgotten { name, below, at });
     }

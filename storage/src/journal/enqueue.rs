@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::identifiers::Incarnation;
 use crate::journal::batch::Written;
 use crate::journal::credit::Credit;
 use crate::journal::decision::{Facts, Route, decide};
@@ -15,7 +16,7 @@ use crate::medium::{Dir, File, FlushError};
 
 /// The flush of a log.
 pub(super) struct Flush<'a, D: Dir> {
-    pub(super) incarnation: u64,
+    pub(super) incarnation: Incarnation,
     pub(super) files: &'a [JournaledFile<D>],
     pub(super) ticket: &'a Arc<Ticket>,
 }

@@ -24,6 +24,7 @@ use std::path::Path;
 use crate::error::StorageError;
 use crate::files::needs_journal::Epoch;
 use crate::files::small_file;
+use crate::identifiers::Incarnation;
 use crate::record::{u16_at, u32_at, u64_at};
 
 /// The files, which take turns.
@@ -119,7 +120,7 @@ pub(super) enum Kind {
 pub(super) struct Entry<'a> {
     pub(super) kind: Kind,
     /// The incarnation of the log's directory for a `Write`, otherwise 0.
-    pub(super) incarnation: u64,
+    pub(super) incarnation: Incarnation,
     /// The file, relative to the directory of the journal.
     pub(super) name: &'a [u8],
     /// The offset of a `Write`, the number of a `Forget`.
@@ -132,7 +133,7 @@ pub(super) struct Entry<'a> {
 pub(super) fn put_entry(
     out: &mut Vec<u8>,
     kind: Kind,
-    (incarnation, name): (u64, &[u8]),
+    (incarnation, name): (Incarnation, &[u8]),
     value: u64,
     len: usize,
 ) -> usize {
@@ -141,7 +142,7 @@ pub(super) fn put_entry(
     out.extend((name.len() as u16).to_le_bytes());
     out.extend((kind as u16).to_le_bytes());
     out.extend(value.to_le_bytes());
-    out.extend(incarnation.to_le_bytes());
+    out.extend(incarnation.0.to_le_bytes());
     out.extend(name);
     at
 }
@@ -229,7 +230,7 @@ impl<'a> StoredBatch<'a> {
                 number,
                 Entry {
                     kind,
-                    incarnation: u64_at(head, 16),
+                    incarnation: Incarnation(u64_at(head, 16)),
                     name,
                     value,
                     bytes,
@@ -246,10 +247,16 @@ mod tests {
     #[test]
     fn a_batch_is_read_back_and_any_flipped_bit_is_detected() {
         let mut bytes = vec![0; BATCH_HEADER_LEN];
-        put_entry(&mut bytes, Kind::Write, (1, b"group-1/meta"), 512, 3);
+        put_entry(
+            &mut bytes,
+            Kind::Write,
+            (Incarnation(1), b"group-1/meta"),
+            512,
+            3,
+        );
         bytes.extend(b"abc");
-        let forget = put_entry(&mut bytes, Kind::Forget, (0, b"f"), 9, 0);
-        put_entry(&mut bytes, Kind::Forget, (0, b"g"), 9, 0);
+        let forget = put_entry(&mut bytes, Kind::Forget, (Incarnation::NONE, b"f"), 9, 0);
+        put_entry(&mut bytes, Kind::Forget, (Incarnation::NONE, b"g"), 9, 0);
         cancel(&mut bytes, forget);
         seal(&mut bytes, 77, 7, 3, 5);
         bytes.extend([1; 100]);

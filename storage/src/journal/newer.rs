@@ -17,6 +17,7 @@ use std::sync::Arc;
 use crate::error::StorageError;
 use crate::files::commit::{self, Commit};
 use crate::files::meta::{self, META_NAME};
+use crate::identifiers::Incarnation;
 use crate::journal::overlay::{OverlayFile, Patch, Patches};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
@@ -42,7 +43,7 @@ enum Newer {
 /// [`StorageError::Corrupt`], which names the file `journal`, if that is older than the log.
 pub(super) fn spare<D: Dir>(
     dir: &D,
-    (folder, incarnation): (&str, u64),
+    (folder, incarnation): (&str, Incarnation),
     patches: &mut Patches,
     journal: &std::path::Path,
 ) -> Result<(), StorageError> {
@@ -116,7 +117,7 @@ fn in_segment<F: File>(
     file: &F,
     replayed: OverlayFile<F>,
     patches: &[Patch],
-    incarnation: u64,
+    incarnation: Incarnation,
 ) -> Option<Newer> {
     let (len, mut bytes) = (file.length().ok()?, [0; SEGMENT_HEADER_LEN]);
     replayed.read_with_retry(0, &mut bytes).ok()?;

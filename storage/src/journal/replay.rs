@@ -15,6 +15,7 @@ use crate::files::identity::IdentityFile;
 use crate::files::needs_journal::{self, Epoch};
 use crate::files::patch::patch;
 use crate::files::small_file;
+use crate::identifiers::Incarnation;
 use crate::journal::epoch::{self, LastEpoch, Provenance};
 use crate::journal::format::{
     self, BATCH_HEADER_LEN, Entry, HEADER_LEN, Kind, NAMES, STEP, State, StoredBatch,
@@ -125,9 +126,9 @@ pub fn replay_set_aside<D: Dir>(root: &D, log: &D) -> Result<(), StorageError> {
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     /// The patches for each incarnation, and the file that has them.
-    logs: BTreeMap<u64, (Patches, std::path::PathBuf)>,
+    logs: BTreeMap<Incarnation, (Patches, std::path::PathBuf)>,
     /// The incarnations whose entries were set aside.
-    set_aside: Vec<u64>,
+    set_aside: Vec<Incarnation>,
     covered: Covered,
 }
 
@@ -159,7 +160,7 @@ impl Pending {
         let mut logs = BTreeMap::new();
         for name in root.list("").doing("list", &root.path(""))? {
             if let Some(digits) = name.strip_prefix(SET_ASIDE)
-                && let Ok(incarnation) = u64::from_str_radix(digits, 16)
+                && let Ok(incarnation) = u64::from_str_radix(digits, 16).map(Incarnation)
                 && let Some(file) = open_existing(root, &name)?
                 && let Some(patches) = decode_set_aside(&read(&file)?, file.path())?
             {
@@ -199,7 +200,7 @@ impl Pending {
     fn patched<D: Dir>(
         &self,
         log: D,
-        incarnation: Option<u64>,
+        incarnation: Option<Incarnation>,
     ) -> Result<Overlay<D>, StorageError> {
         let Some((incarnation, (patches, path))) =
             incarnation.and_then(|found| self.logs.get_key_value(&found))
@@ -289,7 +290,7 @@ fn find_logs<D: Dir>(root: &D, (folder, depth): (&str, usize)) -> Result<Vec<OfL
 
 /// Whether entries wait for this log, or may. The name of a file that was replayed can return after
 /// a power failure, and says nothing.
-fn has_set_aside<D: Dir>(root: &D, incarnation: u64) -> Result<bool, StorageError> {
+fn has_set_aside<D: Dir>(root: &D, incarnation: Incarnation) -> Result<bool, StorageError> {
     let Some(file) = open_existing(root, &set_aside_name(incarnation))? else {
         return Ok(false);
     };
@@ -301,7 +302,7 @@ fn has_set_aside<D: Dir>(root: &D, incarnation: u64) -> Result<bool, StorageErro
 struct OfLog {
     /// The log's directory, relative to that of the journal: empty, or with a `/` at its end.
     folder: String,
-    incarnation: u64,
+    incarnation: Incarnation,
     patches: Patches,
 }
 
@@ -355,7 +356,7 @@ fn needed<D: Dir>(root: &D) -> Result<(Vec<OfLog>, Covered), StorageError> {
                       `journal-1` if a copy has left them here";
         return Err(StorageError::corrupt(&root.path(NAMES[0]), 0, detail));
     }
-    let of_log = |((folder, incarnation), entries): ((&[u8], u64), Vec<Entry<'_>>)| OfLog {
+    let of_log = |((folder, incarnation), entries): ((&[u8], Incarnation), Vec<Entry<'_>>)| OfLog {
         folder: String::from_utf8_lossy(folder).into_owned(),
         incarnation,
         patches: patches_of(entries),
@@ -482,7 +483,9 @@ fn read<F: File>(file: &F) -> Result<Vec<u8>, StorageError> {
 
 /// The entries that are not void, by folder and incarnation of their logs. Their names are relative
 /// to the folder.
-fn needed_entries<'a>(batches: &LiveBatches<'a>) -> BTreeMap<(&'a [u8], u64), Vec<Entry<'a>>> {
+fn needed_entries<'a>(
+    batches: &LiveBatches<'a>,
+) -> BTreeMap<(&'a [u8], Incarnation), Vec<Entry<'a>>> {
     let mut forgotten: BTreeMap<&[u8], u64> = BTreeMap::new();
     for (_, entry) in batches
         .entries()
@@ -513,7 +516,7 @@ fn split_at_log(path: &[u8]) -> (&[u8], &[u8]) {
     path.split_at(of_segment.unwrap_or(parent).len())
 }
 
-fn incarnation_in<D: Dir>(dir: &D, folder: &str) -> Result<u64, StorageError> {
+fn incarnation_in<D: Dir>(dir: &D, folder: &str) -> Result<Incarnation, StorageError> {
     Ok(IdentityFile::read_in(dir, folder)?.0.identity.incarnation)
 }
 
@@ -550,7 +553,11 @@ fn check_room<F: File>(file: &F, patches: &[Patch]) -> Result<(), StorageError> 
 }
 
 /// Keeps the patches of a log for [`replay_set_aside`], durably.
-fn set_aside<D: Dir>(root: &D, incarnation: u64, patches: &Patches) -> Result<(), StorageError> {
+fn set_aside<D: Dir>(
+    root: &D,
+    incarnation: Incarnation,
+    patches: &Patches,
+) -> Result<(), StorageError> {
     let salt = root.random();
     let (mut bytes, mut count) = (format::header(State::InUse { salt, epoch: None }), 0);
     bytes.resize(HEADER_LEN + BATCH_HEADER_LEN, 0);
@@ -577,6 +584,6 @@ fn decode_set_aside(bytes: &[u8], path: &Path) -> Result<Option<Patches>, Storag
     Ok(Some(patches_of(batch.entries().map(|(_, entry)| entry))))
 }
 
-fn set_aside_name(incarnation: u64) -> String {
+fn set_aside_name(incarnation: Incarnation) -> String {
     format!("{SET_ASIDE}{incarnation:016x}")
 }

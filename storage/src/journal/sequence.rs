@@ -4,6 +4,7 @@
 //! Invariant: batches are reported in the order in which they began, and none is left out. `take`
 //! and `note_reported` assert that.
 
+use crate::identifiers::Incarnation;
 use crate::journal::batch::Batch;
 use crate::journal::format::Kind;
 
@@ -59,7 +60,8 @@ impl<F> Sequence<F> {
 
     /// Submits a batch for which no log waits. Like any batch, it says which entries are void.
     pub(super) fn submit_mark(&mut self) {
-        self.batch.put(Kind::Nothing, (0, &[]), 0, 0);
+        self.batch
+            .put(Kind::Nothing, (Incarnation::NONE, &[]), 0, 0);
         self.submit();
     }
 

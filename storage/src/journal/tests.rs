@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::format::{BATCH_HEADER_LEN, NAMES};
 use super::*;
+use crate::identifiers::Incarnation;
 use crate::medium::{FlushOptions, Flusher};
 use crate::record::encode_into;
 use crate::simulated::memory::{Fault, Loss};
@@ -632,7 +633,7 @@ fn batches_are_written_at_the_priority_of_the_host() {
     let report = move || send.send(nice()).expect("the test waits");
     let ticket = Ticket::new(Some(Arc::new(report)));
     let flush = enqueue::Flush {
-        incarnation: 1,
+        incarnation: Incarnation(1),
         files: &[],
         ticket: &ticket,
     };

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use crate::error::{Doing, StorageError};
+use crate::identifiers::Incarnation;
 use crate::lock::Mutex;
 use crate::log::handle::Handle;
 use crate::log::segment::{
@@ -272,7 +273,7 @@ impl<D: Dir> SegmentFactory<D> {
     /// be `base`.
     pub(crate) fn begin_log(
         &mut self,
-        incarnation: u64,
+        incarnation: Incarnation,
         base: u64,
         prev_term: u64,
     ) -> Result<Segment<D::File>, StorageError> {

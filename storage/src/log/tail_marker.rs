@@ -14,6 +14,7 @@
 //! other. Segment number and incarnation tell it from old markers in a reused file, and from
 //! payloads that look like one.
 
+use crate::identifiers::Incarnation;
 use crate::record::{is_zero, u32_at, u64_at};
 
 /// Length of a marker, in bytes.
@@ -43,7 +44,7 @@ pub(crate) struct TailMarker {
     /// Number of the segment.
     pub(crate) seq: u64,
     /// Incarnation of the directory.
-    pub(crate) incarnation: u64,
+    pub(crate) incarnation: Incarnation,
 }
 
 impl TailMarker {
@@ -58,7 +59,7 @@ impl TailMarker {
         out[16..24].copy_from_slice(&self.end_index.to_le_bytes());
         out[24..32].copy_from_slice(&self.flushed_index.to_le_bytes());
         out[32..40].copy_from_slice(&self.seq.to_le_bytes());
-        out[40..48].copy_from_slice(&self.incarnation.to_le_bytes());
+        out[40..48].copy_from_slice(&self.incarnation.0.to_le_bytes());
         let crc = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&crc.to_le_bytes());
         out
@@ -66,7 +67,7 @@ impl TailMarker {
 
     /// Decodes the marker at the front of `bytes`, if it is intact and belongs to the current use
     /// of the segment.
-    pub(crate) fn decode(bytes: &[u8], seq: u64, incarnation: u64) -> Option<TailMarker> {
+    pub(crate) fn decode(bytes: &[u8], seq: u64, incarnation: Incarnation) -> Option<TailMarker> {
         if bytes.len() < MARKER_LEN || u32_at(bytes, 4) != NO_LENGTH {
             return None;
         }
@@ -81,7 +82,7 @@ impl TailMarker {
             end_index: u64_at(bytes, 16),
             flushed_index: u64_at(bytes, 24),
             seq: u64_at(bytes, 32),
-            incarnation: u64_at(bytes, 40),
+            incarnation: Incarnation(u64_at(bytes, 40)),
         };
         let whole = crc32c::crc32c(&bytes[4..]) == u32_at(bytes, 0);
         (whole && marker.seq == seq && marker.incarnation == incarnation).then_some(marker)
@@ -95,7 +96,7 @@ impl TailMarker {
     }
 
     /// The highest indexes in all markers in `bytes`; 0 if there is none.
-    pub(crate) fn furthest(bytes: &[u8], seq: u64, incarnation: u64) -> Furthest {
+    pub(crate) fn furthest(bytes: &[u8], seq: u64, incarnation: Incarnation) -> Furthest {
         let mut furthest = Furthest::default();
         for (block, at) in bytes.chunks(4096).zip((0..).step_by(4096)) {
             // A marker begins within one block, and its first eight bytes are not zero.
@@ -149,15 +150,15 @@ mod tests {
         end_index: 12,
         flushed_index: 9,
         seq: 3,
-        incarnation: 77,
+        incarnation: Incarnation(77),
     };
 
     #[test]
     fn a_marker_counts_only_for_its_segment_and_incarnation() {
         let bytes = MARKER.encode();
-        assert_eq!(TailMarker::decode(&bytes, 3, 77), Some(MARKER));
-        assert_eq!(TailMarker::decode(&bytes, 4, 77), None);
-        assert_eq!(TailMarker::decode(&bytes, 3, 78), None);
+        assert_eq!(TailMarker::decode(&bytes, 3, Incarnation(77)), Some(MARKER));
+        assert_eq!(TailMarker::decode(&bytes, 4, Incarnation(77)), None);
+        assert_eq!(TailMarker::decode(&bytes, 3, Incarnation(78)), None);
     }
 
     #[test]
@@ -165,7 +166,11 @@ mod tests {
         for bit in 0..MARKER_LEN * 8 {
             let mut bytes = MARKER.encode();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(TailMarker::decode(&bytes, 3, 77), None, "bit {bit}");
+            assert_eq!(
+                TailMarker::decode(&bytes, 3, Incarnation(77)),
+                None,
+                "bit {bit}"
+            );
         }
     }
 
@@ -211,14 +216,24 @@ mod tests {
             end: 12,
             tail: 12,
         };
-        assert_eq!(TailMarker::furthest(&bytes, 3, 77), furthest(11));
-        assert_eq!(TailMarker::furthest(&[0; 20], 3, 77), Furthest::default());
+        assert_eq!(
+            TailMarker::furthest(&bytes, 3, Incarnation(77)),
+            furthest(11)
+        );
+        assert_eq!(
+            TailMarker::furthest(&[0; 20], 3, Incarnation(77)),
+            Furthest::default()
+        );
         // Across a block border, after a block of zeros.
         let mut bytes = vec![0; 3 * 4096];
         for at in [4096 + 4048, 2 * 4096 - 8, 2 * 4096, 3 * 4096 - 48] {
             bytes.fill(0);
             bytes[at..at + 48].copy_from_slice(&MARKER.encode());
-            assert_eq!(TailMarker::furthest(&bytes, 3, 77), furthest(9), "{at}");
+            assert_eq!(
+                TailMarker::furthest(&bytes, 3, Incarnation(77)),
+                furthest(9),
+                "{at}"
+            );
         }
     }
 }

@@ -9,6 +9,7 @@
 
 use crate::buffer;
 use crate::error::{Doing, StorageError};
+use crate::identifiers::Proposer;
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader};
 use crate::medium::{Dir, File};
 use crate::migration::names::converted;
@@ -75,7 +76,7 @@ fn convert_records(bytes: &mut [u8]) -> (usize, RecordError) {
         };
         let mut header = record.header;
         if header.kind == KIND_COMMAND {
-            header.proposer &= !u64::from(u32::MAX);
+            header.proposer = Proposer::new(header.proposer.node(), 0);
             encoded.clear();
             record::encode_into(&mut encoded, &header, record.payload);
             bytes[at..at + len].copy_from_slice(&encoded);
@@ -108,12 +109,12 @@ mod tests {
             bytes.extend_from_slice(&[0xff; 48]);
             bytes
         };
-        let (memory, old) = (Memory::new(1), segment(7 << 32 | 0xABCD));
+        let (memory, old) = (Memory::new(1), segment(Proposer(7 << 32 | 0xABCD)));
         let file = memory.create("log/1.seg", old.len() as u64);
         file.expect("created").write_at(0, &old).expect("written");
         convert(&memory, "log/1.seg", 1, 2).expect("converted");
         let (file, mut new) = (memory.open("log/1.seg.new"), vec![0; old.len()]);
         file.expect("there").read_at(0, &mut new).expect("read");
-        assert!(new == segment(7 << 32));
+        assert!(new == segment(Proposer(7 << 32)));
     }
 }

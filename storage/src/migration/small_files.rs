@@ -11,6 +11,7 @@ use crate::files::identity::{IDENTITY_NAME, IdentityFile};
 use crate::files::known_peers::PEERS_NAME;
 use crate::files::meta::{META_LEN, META_NAME};
 use crate::files::small_file::{self, COPY_LEN};
+use crate::identifiers::{HistoryId, Incarnation};
 use crate::medium::{Dir, File};
 use crate::membership::{Member, Membership, node_id_at};
 use crate::migration::names::converted;
@@ -65,11 +66,11 @@ fn convert_peers<D: Dir>(dir: &D) -> Result<(), StorageError> {
         let peers = pairs.take(u16_at(bytes, 14).into()).map(|pair| {
             node_id_at(pair, 0).map(|id| Member {
                 id,
-                incarnation: u64_at(pair, 8),
+                incarnation: Incarnation(u64_at(pair, 8)),
                 ..Member::default()
             })
         });
-        Membership::new(0, 0, peers.collect::<Result<_, _>>()?)
+        Membership::new(HistoryId::NONE, 0, peers.collect::<Result<_, _>>()?)
     };
     let (peers, _) = small_file::read_copies(dir, PEERS_NAME, (PEERS_MAGIC, 1), decode)?;
     let (peers, mut copy) = (peers.encode(), [0; COPY_LEN]);

@@ -107,6 +107,7 @@ use crate::files::known_peers::{KnownPeers, PEERS_NAME};
 use crate::files::meta::{META_LEN, META_NAME, Meta, MetaState};
 use crate::files::needs_journal;
 use crate::files::small_file::Copies;
+use crate::identifiers::Incarnation;
 use crate::log::Log;
 use crate::log::loaded::{Loaded, Parts};
 use crate::log::preallocate::{Preallocator, SegmentFactory};
@@ -150,7 +151,7 @@ impl<D: Dir> Log<D> {
                 cluster_id,
                 group_id,
                 node_id,
-                incarnation: dir.random(),
+                incarnation: Incarnation(dir.random()),
                 machine: options.machine,
             };
             create(&dir, &options, identity)?;

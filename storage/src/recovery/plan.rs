@@ -23,6 +23,7 @@ use crate::decision::{Action, Decision, Found};
 use crate::error::StorageError;
 use crate::files::identity::Identity;
 use crate::files::meta::META_NAME;
+use crate::identifiers::Incarnation;
 use crate::log::loaded::Notes;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
@@ -187,7 +188,7 @@ struct LogScan {
 #[derive(Clone, Copy)]
 struct LogReader<'a, D: Dir> {
     dir: &'a D,
-    incarnation: u64,
+    incarnation: Incarnation,
     scan: &'a SegmentScan<D::File>,
     truncation: Option<TruncationIntent>,
     rules: Rules,
@@ -385,7 +386,7 @@ fn plan_from<F: File>(
     tail: &TailScan,
     truncation: Option<TruncationIntent>,
     rules: Rules,
-    incarnation: u64,
+    incarnation: Incarnation,
 ) -> Result<RecoveryPlan<F>, StorageError> {
     scan.decisions.append(&mut log.decisions);
     let truncated = truncation.filter(|t| !t.single_copy);
@@ -439,7 +440,7 @@ fn remove_damaged_segments<F: File>(
     scan: &mut SegmentScan<F>,
     log: &LogScan,
     end: &End,
-    incarnation: u64,
+    incarnation: Incarnation,
 ) -> Result<Option<Damage>, StorageError> {
     let last_seq = scan.candidates[log.ending].header.seq;
     let mut damage = None;

@@ -15,6 +15,7 @@ use crate::error::{Doing, StorageError};
 use crate::files::heal::HealFile;
 use crate::files::identity::Identity;
 use crate::files::patch::patch;
+use crate::identifiers::Incarnation;
 use crate::log::loaded::Loaded;
 use crate::log::preallocate::Segment;
 use crate::log::segment::View;
@@ -103,7 +104,7 @@ pub(crate) fn recover<D: Dir>(
 fn rewrite_seals<F: File>(
     plan: &RecoveryPlan<F>,
     segments: &VecDeque<Segment<F>>,
-    incarnation: u64,
+    incarnation: Incarnation,
     sync: bool,
 ) -> Result<(), StorageError> {
     let known_flushed = plan.marker_flushed.unwrap_or(plan.known_flushed);
@@ -153,7 +154,7 @@ fn repair_tail<F: File>(
     plan: &RecoveryPlan<F>,
     segments: &mut VecDeque<Segment<F>>,
     is_truncated: bool,
-    incarnation: u64,
+    incarnation: Incarnation,
     sync: bool,
 ) -> Result<u64, StorageError> {
     let (offset, last) = (plan.at.offset, plan.at.next - 1);

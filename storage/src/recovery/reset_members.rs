@@ -15,6 +15,7 @@
 
 use crate::error::StorageError;
 use crate::files::meta::Vote;
+use crate::identifiers::{HistoryId, Proposer};
 use crate::log::Log;
 use crate::medium::Dir;
 use crate::membership::{Membership, MembershipError};
@@ -31,25 +32,22 @@ impl<D: Dir> Log<D> {
     pub fn reset_members(&mut self, recovered: &Recovered) -> Result<Membership, StorageError> {
         let (node, incarnation) = (self.identity.node_id, self.identity.incarnation);
         let (in_force, index) = (recovered.memberships().last(), self.last + 1);
-        let before = match self.known_peers.founding() {
-            0 => in_force.map_or(0, |members| members.founding),
-            recorded => recorded,
-        };
-        let founding = Membership::founding_after_reset(before, self.dir.random());
-        let reduced = in_force.and_then(|all| all.reduced_to(node, incarnation, founding, index));
+        let parent = in_force.map_or(HistoryId::NONE, |members| members.history);
+        let before = self.known_peers.history().or(parent);
+        let history = before.after_reset(self.dir.random());
+        let reduced = in_force.and_then(|all| all.reduced_to(node, incarnation, history, index));
         let membership = reduced.ok_or_else(|| {
             let why = format!("node {node} is no member of the group");
             StorageError::membership(&self.dir.path("log"), MembershipError::Invalid(why))
         })?;
-        let parent = in_force.map_or(0, |members| members.founding);
-        self.known_peers.reset_from(parent, founding)?;
+        self.known_peers.reset_from(parent, history)?;
 
         let term = self.last_term.max(recovered.vote.term) + 1;
         let header = Header {
             index,
             term,
             time_us: recovered.last_time_us,
-            proposer: 0,
+            proposer: Proposer::NONE,
             token: 0,
             kind: KIND_MEMBERSHIP,
         };

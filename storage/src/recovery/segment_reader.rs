@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use crate::buffer;
 use crate::error::{Doing, StorageError};
+use crate::identifiers::Incarnation;
 use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker};
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{File, PAGE, is_medium_error};
@@ -166,7 +167,7 @@ impl<F: File> SegmentReader<F> {
         &mut self,
         offset: u64,
         seq: u64,
-        incarnation: u64,
+        incarnation: Incarnation,
     ) -> Result<Option<TailMarker>, StorageError> {
         Ok(TailMarker::decode(
             self.bytes(offset, MARKER_LEN)?,
@@ -193,7 +194,7 @@ impl<F: File> SegmentReader<F> {
         &mut self,
         mut offset: u64,
         seq: u64,
-        incarnation: u64,
+        incarnation: Incarnation,
     ) -> Result<Furthest, StorageError> {
         // A marker that crosses the end of a piece is found in the next one.
         const OVERLAP: u64 = MARKER_LEN as u64 - 8;

@@ -19,7 +19,7 @@
 //!
 //! ```text
 //!  0        8        12    14  16      24    32       40         48                  104
-//!  ├ magic ─┼ crc32c ┼ ver ┼ at┼ index ┼ seq ┼ offset ┼ founding ┼ header of record ─┤
+//!  ├ magic ─┼ crc32c ┼ ver ┼ at┼ index ┼ seq ┼ offset ┼ history ─┼ header of record ─┤
 //! ```
 //!
 //! `tests/skip_command.rs` cuts the power before every single operation of this.
@@ -28,6 +28,7 @@ use crate::error::{Doing, StorageError};
 use crate::files::known_peers::KnownPeers;
 use crate::files::patch::patch;
 use crate::files::small_file;
+use crate::identifiers::HistoryId;
 use crate::log::segment::segment_name;
 use crate::medium::bad_sector::BesideBadSector;
 use crate::medium::{Dir, File};
@@ -47,8 +48,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"rr skip\n");
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SkipCommand {
     pub(crate) index: u64,
-    /// The number of the group afterwards.
-    pub(crate) founding: u64,
+    /// The history of the group afterwards.
+    pub(crate) history: HistoryId,
     /// `None`: the log ends before the command, and gets it from the other nodes.
     pub(crate) record: Option<SkippedRecord>,
 }
@@ -62,16 +63,6 @@ pub(crate) struct SkippedRecord {
     pub(crate) header: [u8; HEADER_LEN],
     /// In a run: the offset of the command in the record. 0 otherwise.
     pub(crate) command_at: u16,
-}
-
-/// The number of a group that skips one more command. The order in which commands are skipped makes
-/// no difference.
-pub(crate) fn founding_after(founding: u64, index: u64) -> u64 {
-    // The finalizer of SplitMix64.
-    let mut mixed = index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    mixed = (mixed ^ mixed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-    founding.wrapping_add(mixed ^ mixed >> 31).max(1)
 }
 
 impl SkippedRecord {
@@ -133,14 +124,18 @@ impl SkipCommand {
             out[32..40].copy_from_slice(&record.offset.to_le_bytes());
             out[48..].copy_from_slice(&record.header);
         }
-        out[40..48].copy_from_slice(&self.founding.to_le_bytes());
+        out[40..48].copy_from_slice(&self.history.0.to_le_bytes());
         let version = version_for(&out);
         small_file::write_header(&mut out, MAGIC, version);
         out
     }
 
     fn decode(bytes: &[u8; LEN]) -> Self {
-        let (index, founding, offset) = (u64_at(bytes, 16), u64_at(bytes, 40), u64_at(bytes, 32));
+        let (index, history, offset) = (
+            u64_at(bytes, 16),
+            HistoryId(u64_at(bytes, 40)),
+            u64_at(bytes, 32),
+        );
         let record = (offset > 0).then(|| SkippedRecord {
             seq: u64_at(bytes, 24),
             command_at: u16_at(bytes, 14),
@@ -149,7 +144,7 @@ impl SkipCommand {
         });
         Self {
             index,
-            founding,
+            history,
             record,
         }
     }
@@ -189,7 +184,7 @@ impl SkipCommand {
             }
             file.sync().doing("flush", &path)?;
         }
-        peers.skip(self.founding, self.index)
+        peers.skip(self.history, self.index)
     }
 }
 

@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 
 use crate::damage::Damage;
 use crate::error::StorageError;
+use crate::identifiers::Incarnation;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::Furthest;
 use crate::medium::File;
@@ -116,7 +117,7 @@ pub(crate) fn furthest_markers<F: File>(
     scan: &SegmentScan<F>,
     from: usize,
     offset: u64,
-    incarnation: u64,
+    incarnation: Incarnation,
 ) -> Result<Furthest, StorageError> {
     let candidates = &scan.candidates[from..];
     let mut found = Furthest::default();
@@ -141,7 +142,7 @@ pub(crate) fn scan_tail<F: File>(
     scan: &SegmentScan<F>,
     from: usize,
     offset: u64,
-    incarnation: u64,
+    incarnation: Incarnation,
 ) -> Result<TailScan, StorageError> {
     let mut found = TailScan {
         markers: furthest_markers(scan, from, offset, incarnation)?,
@@ -177,7 +178,7 @@ impl<F: File> DamagedSegment<F> {
         &self,
         end: &End,
         at: &Walk,
-        incarnation: u64,
+        incarnation: Incarnation,
     ) -> Result<bool, StorageError> {
         let mut found = TailScan::default();
         self.scan_into(incarnation, &mut found)?;
@@ -204,7 +205,7 @@ impl<F: File> DamagedSegment<F> {
     /// Adds the evidence in this segment.
     pub(crate) fn scan_into(
         &self,
-        incarnation: u64,
+        incarnation: Incarnation,
         found: &mut TailScan,
     ) -> Result<(), StorageError> {
         let mut source = self.source()?;

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use crate::error::{Doing, StorageError};
 use crate::files::patch::patch;
+use crate::identifiers::Incarnation;
 use crate::log::Log;
 use crate::log::reader::Reader;
 use crate::log::segment::{SegmentHeader, State, View, segment_name};
@@ -45,7 +46,7 @@ const NEXT_FETCH_BYTES: u64 = 64 << 10;
 pub(crate) struct Owner {
     pub(super) cluster_id: u64,
     pub(super) group_id: u32,
-    pub(super) incarnation: u64,
+    pub(super) incarnation: Incarnation,
 }
 
 /// The place of some damage.

@@ -232,6 +232,7 @@ mod tests {
     use ringraft_session::NodeId;
 
     use super::*;
+    use crate::identifiers::HistoryId;
     use crate::membership::Member;
 
     #[test]
@@ -242,7 +243,8 @@ mod tests {
             for service in ["", "orders", &"x".repeat(ServiceName::MAX)] {
                 let meta = SnapshotMeta {
                     index: 7,
-                    membership: Membership::new(1, 0, members.clone().collect()).expect("valid"),
+                    membership: Membership::new(HistoryId(1), 0, members.clone().collect())
+                        .expect("valid"),
                     machine: MachineFormat {
                         kind: 1,
                         version: 2,

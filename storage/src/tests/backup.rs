@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::*;
+use crate::identifiers::HistoryId;
 use crate::record::KIND_MEMBERSHIP;
 use crate::{
     Backup, ClockFile, ClockReading, Disk, HostDirectory, HostIdentity, NewGroup, back_up,
@@ -25,7 +26,8 @@ impl Fixture {
             let mut bytes = Vec::new();
             if index == CHANGE {
                 let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("old{id}:7100")));
-                let members = Membership::new(0xF0, index, members.collect()).expect("valid");
+                let members =
+                    Membership::new(HistoryId(0xF0), index, members.collect()).expect("valid");
                 let header = Header {
                     kind: KIND_MEMBERSHIP,
                     ..header(index, term)
@@ -81,7 +83,7 @@ fn group(backup: &Backup) -> NewGroup {
         term_step: 0,
         ends_sessions: false,
         group_id: 9,
-        founding: Membership::new(backup.digest, 0, members).expect("valid"),
+        founding: Membership::new(HistoryId(backup.digest), 0, members).expect("valid"),
         options: small(),
     }
 }

@@ -2,8 +2,10 @@
 //! list, and of a loss found at run time.
 
 use super::*;
+use crate::files::exclusion::Mismatch;
 use crate::files::heal::{self, HEAL_NAME};
 use crate::files::small_file::replace_file;
+use crate::identifiers::Incarnation;
 use crate::inspect::{ReadOnly, SmallFile, inspect_in};
 use crate::simulated::memory::{Fault, Loss};
 use crate::{
@@ -215,8 +217,8 @@ fn an_exclusion_keeps_its_cause() {
     let memory = Memory::new(1);
     let exclusion = Exclusion {
         by: NodeId(1),
-        known: 9,
-        incarnation: 3,
+        mismatch: Mismatch::Entry(9),
+        incarnation: Incarnation(3),
     };
     let files = founder(&memory).life_cycle_files();
     files

@@ -3,6 +3,7 @@
 
 use super::rot::{flip, offset_of};
 use super::*;
+use crate::identifiers::HistoryId;
 use crate::inspect::{Outcome, ReadOnly, inspect_in};
 use crate::log::segment::segment_name;
 use crate::record::KIND_MEMBERSHIP;
@@ -10,7 +11,7 @@ use crate::simulated::memory::Loss;
 
 fn three() -> Membership {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
-    Membership::new(0xF3, 0, members.collect()).expect("valid")
+    Membership::new(HistoryId(0xF3), 0, members.collect()).expect("valid")
 }
 
 fn open_founded(dir: &Memory, founding: Option<Membership>) -> (Log<Memory>, Recovered) {

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::decision::Action;
+use crate::files::exclusion::Mismatch;
+use crate::identifiers::{HistoryId, Incarnation};
 use crate::journal::{Journal, JournalOptions, Journaled};
 use crate::medium::File;
 use crate::simulated::memory::Loss;
@@ -24,7 +26,7 @@ fn founders() -> Membership {
         .map(|id| Member::voter(NodeId(id), format!("n{id}:7100")))
         .collect();
     members[0].priority = Some(100);
-    Membership::new(0xF5, 0, members).expect("valid")
+    Membership::new(HistoryId(0xF5), 0, members).expect("valid")
 }
 
 fn host() -> HostIdentity {
@@ -77,7 +79,10 @@ fn written() -> Files {
         Log::open(memory.clone(), options_5, CLUSTER, 5, NODE).expect("a new directory");
     let mut peers = log.known_peers();
     peers
-        .record(&[(NodeId(1), 0x11), (NodeId(3), 0x33)])
+        .record(&[
+            (NodeId(1), Incarnation(0x11)),
+            (NodeId(3), Incarnation(0x33)),
+        ])
         .expect("written");
     log.append_some(6, 1, 500);
     log.append_runs(4, 2, 500);
@@ -97,7 +102,7 @@ fn written() -> Files {
         Log::open(memory.clone(), options_6, CLUSTER, 6, NODE).expect("a new directory");
     let exclusion = Exclusion {
         by: NodeId(1),
-        known: 0x22,
+        mismatch: Mismatch::Directory(Incarnation(0x22)),
         incarnation: found.identity.incarnation,
     };
     log.known_peers().exclude(&exclusion).expect("written");
@@ -195,7 +200,10 @@ fn this_build_opens_every_version() {
         );
         assert_eq!(
             log.known_peers().list(),
-            [(NodeId(1), 0x11), (NodeId(3), 0x33)]
+            [
+                (NodeId(1), Incarnation(0x11)),
+                (NodeId(3), Incarnation(0x33))
+            ]
         );
         let (id, _) = found.snapshot.expect("the snapshot");
         read_snapshot(&log.snapshots(), id).expect("sound");
@@ -206,8 +214,12 @@ fn this_build_opens_every_version() {
         let (_, found) = open(6);
         assert_eq!((found.founding, found.last_index), (None, 0), "{version}");
         assert!(found.data_loss.is_some_and(|loss| loss.replaces));
-        let known = found.excluded.map(|exclusion| exclusion.known);
-        assert_eq!(known, Some(0x22), "{version}");
+        let mismatch = found.excluded.map(|exclusion| exclusion.mismatch);
+        assert_eq!(
+            mismatch,
+            Some(Mismatch::Directory(Incarnation(0x22))),
+            "{version}"
+        );
 
         let (log, found) = open(7);
         assert_eq!(log.contents(), in_term(1, 3, 1), "{version}");

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use super::*;
 use crate::files::small_file;
+use crate::identifiers::{HistoryId, Incarnation};
 use crate::medium::File;
 use crate::migration::{migrate, old_cluster_id};
 use crate::simulated::memory::{Fault, Loss};
@@ -60,7 +61,7 @@ fn files_of(memory: &Memory) -> Files {
 
 fn founders() -> Membership {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
-    Membership::new(0xF7, 0, members.collect()).expect("valid")
+    Membership::new(HistoryId(0xF7), 0, members.collect()).expect("valid")
 }
 
 fn try_migrate(memory: &Memory) -> Result<(), StorageError> {
@@ -93,9 +94,16 @@ fn log_snapshots_vote_and_peers_are_kept() {
     assert_eq!(found.founding, Some(founders()));
     assert_eq!(found.vote.term, 1);
     let u64_at = |name: &str, at| crate::record::u64_at(&old[name], at);
-    assert_eq!(found.identity.incarnation, u64_at("identity", 40));
-    let mut peers =
-        [16, 32].map(|at| (NodeId(u64_at("peers", at) as u32), u64_at("peers", at + 8)));
+    assert_eq!(
+        found.identity.incarnation,
+        Incarnation(u64_at("identity", 40))
+    );
+    let mut peers = [16, 32].map(|at| {
+        (
+            NodeId(u64_at("peers", at) as u32),
+            Incarnation(u64_at("peers", at + 8)),
+        )
+    });
     peers.sort_unstable();
     assert_eq!(log.known_peers().list(), peers);
     let snapshots = log.snapshots();

@@ -33,6 +33,7 @@ mod unreadable;
 pub(crate) mod warnings;
 
 use crate::entries::EntryWriter;
+use crate::identifiers::{HistoryId, Proposer};
 use crate::medium::Dir;
 use crate::record::{Header, Records, encode_into};
 use crate::{
@@ -49,7 +50,7 @@ pub(crate) use skip::skip;
 pub(crate) const CLUSTER: u64 = 0xC1;
 pub(crate) const GROUP: u32 = 5;
 pub(crate) const NODE: NodeId = NodeId(2);
-const RUN_PROPOSER: u64 = 9;
+const RUN_PROPOSER: Proposer = Proposer(9);
 
 /// A group of one voter: a node without peers.
 pub(crate) fn alone() -> Membership {
@@ -59,7 +60,7 @@ pub(crate) fn alone() -> Membership {
 /// Returns a group of one voter, as set by the entry at `index`.
 fn alone_at(index: u64) -> Membership {
     let members = vec![Member::voter(NODE, "n2:7100")];
-    Membership::new(0xF0, index, members).expect("valid")
+    Membership::new(HistoryId(0xF0), index, members).expect("valid")
 }
 
 /// Segments of 16 KiB: a test fills about three.
@@ -96,7 +97,7 @@ pub(crate) fn header(index: u64, term: u64) -> Header {
         index,
         term,
         time_us: index * 1000 + term,
-        proposer: NODE.to_u64(),
+        proposer: Proposer(NODE.to_u64()),
         token: index,
         kind: 1,
     }

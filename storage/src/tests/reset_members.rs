@@ -1,12 +1,13 @@
 //! Tests the reset of the members after a lost majority, with the power cut at every step.
 
 use super::*;
+use crate::identifiers::{HistoryId, Incarnation};
 use crate::simulated::memory::{Fault, Loss};
 
 /// A member of a group of three, which has met the others.
 fn member() -> (Memory, Log<Memory>, Recovered) {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
-    let founding = Membership::new(0xF3, 0, members.collect()).expect("valid");
+    let founding = Membership::new(HistoryId(0xF3), 0, members.collect()).expect("valid");
     let options = Options {
         founding: Some(founding),
         ..small()
@@ -16,7 +17,7 @@ fn member() -> (Memory, Log<Memory>, Recovered) {
     let (mut log, _) = opened.expect("an empty directory");
     let mut peers = log.known_peers();
     peers
-        .record(&[(NodeId(1), 10), (NodeId(3), 30)])
+        .record(&[(NodeId(1), Incarnation(10)), (NodeId(3), Incarnation(30))])
         .expect("written");
     log.append_some(5, 2, 100);
     log.vote_for(4, 3);
@@ -41,7 +42,7 @@ fn a_reset_of_the_members_is_complete_or_can_be_repeated() {
             let peers = log.known_peers();
             assert!(in_force.forced || !is_done, "step {steps}");
             if in_force.forced {
-                assert_eq!(peers.founding(), in_force.founding, "step {steps}");
+                assert_eq!(peers.history(), in_force.history, "step {steps}");
                 assert_eq!((peers.list(), found.last_index), (vec![], 6));
                 assert!(in_force.is_only_voter(NODE));
                 assert_eq!(
@@ -52,7 +53,7 @@ fn a_reset_of_the_members_is_complete_or_can_be_repeated() {
             }
             interrupted += 1;
             let again = log.reset_members(&found).expect("nothing fails now");
-            assert_ne!(again.founding, 0xF3);
+            assert_ne!(again.history, HistoryId(0xF3));
             assert_eq!((again.index, log.last(), log.durable()), (6, 6, 6));
             let earlier = found.vote.term.max(4);
             assert_eq!(log.last_term, earlier + 1, "above the vote and the log");
@@ -76,5 +77,8 @@ fn only_a_member_can_be_left_alone() {
     let (mut log, found) = opened.expect("an empty directory");
     let error = log.reset_members(&found).expect_err("it only joins");
     assert!(error.to_string().contains("node 2 is no member"), "{error}");
-    assert_eq!((log.last(), log.known_peers().founding()), (0, 0));
+    assert_eq!(
+        (log.last(), log.known_peers().history()),
+        (0, HistoryId::NONE)
+    );
 }

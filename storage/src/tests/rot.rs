@@ -7,6 +7,7 @@ use crate::files::heal::HEAL_NAME;
 use crate::files::identity::IDENTITY_NAME;
 use crate::files::known_peers::PEERS_NAME;
 use crate::files::meta::META_NAME;
+use crate::identifiers::Incarnation;
 use crate::log::segment::{RECORDS_AT, segment_name};
 use crate::log::tail_marker::MARKER_LEN;
 use crate::simulated::memory::{Fault, Loss};
@@ -41,7 +42,7 @@ pub(super) fn settled() -> (Memory, Log<Memory>) {
     let (memory, mut log) = three_segments();
     let mut peers = log.known_peers();
     peers
-        .record(&[(NodeId(1), 11), (NodeId(3), 33)])
+        .record(&[(NodeId(1), Incarnation(11)), (NodeId(3), Incarnation(33))])
         .expect("written");
     log.vote_for(3, 1);
     log.flush();
@@ -571,7 +572,7 @@ pub(super) fn settled_small() -> (Memory, Log<Memory>) {
     let mut log = open_small(&memory, false).expect("a new log").0;
     let mut peers = log.known_peers();
     peers
-        .record(&[(NodeId(1), 11), (NodeId(3), 33)])
+        .record(&[(NodeId(1), Incarnation(11)), (NodeId(3), Incarnation(33))])
         .expect("written");
     while log.segments.len() < 3 {
         log.append_some(3, 1, 250);
@@ -610,7 +611,10 @@ fn any_damaged_byte_is_refused_or_harmless_without_peers() {
                 "{name} at {at}"
             );
             assert!(found.vote == vote, "{name} at {at}: {:?}", found.vote);
-            assert_eq!(log.known_peers().list(), [(NodeId(1), 11), (NodeId(3), 33)]);
+            assert_eq!(
+                log.known_peers().list(),
+                [(NodeId(1), Incarnation(11)), (NodeId(3), Incarnation(33))]
+            );
         }
         Err(StorageError::Corrupt { path, .. }) => {
             assert!(path.ends_with(name), "{name} at {at}: {}", path.display());
@@ -641,7 +645,10 @@ fn any_damaged_byte_heals_with_peers() {
             (true, identity),
             "{name} at {at}"
         );
-        assert_eq!(log.known_peers().list(), [(NodeId(1), 11), (NodeId(3), 33)]);
+        assert_eq!(
+            log.known_peers().list(),
+            [(NodeId(1), Incarnation(11)), (NodeId(3), Incarnation(33))]
+        );
         let lost = found.data_loss.as_ref();
         if log.last() < last {
             assert_eq!(lost.map(|h| h.upto), Some(last), "{name} at {at}");

@@ -7,6 +7,7 @@ use super::record_repair::repair_all;
 use super::rot::{flip, open_with};
 use super::*;
 use crate::entries::{EntryReader, cut_before};
+use crate::identifiers::Proposer;
 use crate::inspect::{Dumped, dump};
 use crate::log::segment::{RECORDS_AT, segment_name};
 use crate::record::{self, HEADER_LEN, RecordError};
@@ -27,7 +28,7 @@ fn mixed<D: Dir>(dir: &D) -> Log<D> {
 
 #[test]
 fn a_command_of_16_bytes_takes_less_than_18() {
-    let (mut bytes, mut writer) = (Vec::new(), EntryWriter::new(1, 1, 0, 0));
+    let (mut bytes, mut writer) = (Vec::new(), EntryWriter::new(1, 1, 0, Proposer::NONE));
     (0..1000).for_each(|token| writer.push(&mut bytes, 1, token, &[0; 16]));
     writer.finish(&mut bytes);
     assert!(bytes.len() < 18_000, "{}", bytes.len());
@@ -53,7 +54,7 @@ fn a_lone_or_long_command_is_a_record_that_earlier_releases_read() {
 fn packed_commands_become_the_same_entries() {
     for (len, count) in [(0, 64), (16, 64), (1022, 4), (40, 1), (16, 9)] {
         let (mut bytes, mut expected) = (Vec::new(), Vec::new());
-        let mut writer = EntryWriter::new(1, 1, 0, 0);
+        let mut writer = EntryWriter::new(1, 1, 0, Proposer::NONE);
         for token in (0..9).map(|call| call * 1000) {
             let mut packed = Vec::new();
             for at in 0..count {

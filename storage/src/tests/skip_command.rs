@@ -1,6 +1,7 @@
 //! Tests of skipping a command by order of an operator, with the power cut at every step.
 
 use super::*;
+use crate::identifiers::Incarnation;
 use crate::inspect::{NotSkippable, ReadOnly, Skippable, inspect_in, skippable};
 use crate::record::{KIND_COMMAND, KIND_SKIPPED};
 use crate::simulated::memory::{Fault, Loss};
@@ -10,7 +11,7 @@ fn directory() -> Memory {
     let (memory, mut log) = new_log();
     let mut peers = log.known_peers();
     peers
-        .record(&[(NodeId(1), 10), (NodeId(3), 30)])
+        .record(&[(NodeId(1), Incarnation(10)), (NodeId(3), Incarnation(30))])
         .expect("written");
     log.append_some(20, 2, 100);
     log.append_runs(19, 2, 100);
@@ -47,7 +48,7 @@ fn kinds(log: &Log<Memory>) -> Vec<u8> {
 
 #[test]
 fn a_skipped_command_keeps_its_place_and_its_bytes_through_any_power_cut() {
-    let before = open(&directory()).known_peers().founding();
+    let before = open(&directory()).known_peers().history();
     for index in [1, 7, 8, 21, 33, 39, 40] {
         let (mut steps, mut unfinished) = (0, 0);
         loop {
@@ -74,8 +75,11 @@ fn a_skipped_command_keeps_its_place_and_its_bytes_through_any_power_cut() {
                 }
                 // The group has its new number only with the skipped command.
                 let peers = log.known_peers();
-                assert_eq!(peers.list(), [(NodeId(1), 10), (NodeId(3), 30)]);
-                assert_eq!(peers.founding() != before, is_skipped);
+                assert_eq!(
+                    peers.list(),
+                    [(NodeId(1), Incarnation(10)), (NodeId(3), Incarnation(30))]
+                );
+                assert_eq!(peers.history() != before, is_skipped);
             }
             if is_done {
                 break;
@@ -95,7 +99,7 @@ fn the_number_of_the_group_tells_which_commands_are_skipped() {
             drop(open(&memory));
             assert!(matches!(found(&memory, *index), Ok(Skippable::Skipped)));
         }
-        open(&memory).known_peers().founding()
+        open(&memory).known_peers().history()
     };
     // 50 is after the end of this log: the node gets the command from the others.
     assert_eq!(skip(&[7, 9, 50]), skip(&[50, 9, 7]));

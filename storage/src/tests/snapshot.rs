@@ -4,6 +4,7 @@
 use super::*;
 use crate::Disk;
 use crate::Snapshots;
+use crate::identifiers::HistoryId;
 use crate::simulated::memory::{Fault, Loss};
 
 /// A log with 30 durable records, and its snapshots.
@@ -292,7 +293,7 @@ fn an_unfinished_snapshot_is_removed_when_dropped() {
     // The header has room for every membership.
     let members = (1..15).map(|id| Member::voter(NodeId(id), "n".repeat(255)));
     let meta = SnapshotMeta {
-        membership: Membership::new(0, 0, members.collect()).expect("valid"),
+        membership: Membership::new(HistoryId::NONE, 0, members.collect()).expect("valid"),
         ..snapshot_meta(6, 1)
     };
     assert!(meta.membership.encode().len() > 3800);

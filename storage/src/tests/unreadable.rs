@@ -5,6 +5,7 @@ use super::record_repair::repair_all;
 use super::rot::{flip, offset_of, open_small, open_with, settled, settled_small};
 use super::*;
 use crate::decision::{Action, Found};
+use crate::identifiers::Incarnation;
 use crate::inspect::{ReadOnly, dump, inspect_in};
 use crate::log::segment::segment_name;
 use crate::medium::File;
@@ -106,7 +107,10 @@ fn any_unreadable_page_heals_with_peers() {
         let (first, end) = (log.first(), log.last());
         assert_eq!(log.contents(), all[first as usize - 1..end as usize]);
         assert!(first == 1 || first == 6, "{name} at {at}: {first}");
-        assert_eq!(log.known_peers().list(), [(NodeId(1), 11), (NodeId(3), 33)]);
+        assert_eq!(
+            log.known_peers().list(),
+            [(NodeId(1), Incarnation(11)), (NodeId(3), Incarnation(33))]
+        );
         let heal = found.data_loss;
         if end < last {
             let upto = heal.as_ref().map_or(0, |heal| heal.upto);

@@ -15,8 +15,8 @@ use ringraft_session::NodeId;
 use storage::journal::{JournalOptions, replay};
 use storage::record::{Header, encode_into};
 use storage::{
-    Disk, Env, FlushBackend, FlushState, HostDirectory, HostIdentity, Log, Options, Recovered,
-    SharedDisk,
+    Disk, Env, FlushBackend, FlushState, HostDirectory, HostIdentity, Log, Options, Proposer,
+    Recovered, SharedDisk,
 };
 use test_support::allocator::{Counting, allocations_of_thread};
 use test_support::skip::skip;
@@ -57,7 +57,7 @@ fn append(log: &mut Log<SharedDisk>, round: u64) {
             index,
             term: 1,
             time_us: index,
-            proposer: 1,
+            proposer: Proposer(1),
             token: 0,
             kind: 1,
         };

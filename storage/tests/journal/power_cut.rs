@@ -10,7 +10,7 @@ use std::io::Write;
 use std::ops::RangeInclusive;
 
 use storage::medium::file_system::FileSystem;
-use storage::{MachineFormat, Member, Membership, SnapshotMeta, Vote};
+use storage::{HistoryId, MachineFormat, Member, Membership, SnapshotMeta, Vote};
 
 use super::*;
 use crate::volume::{WRITE_THROUGH, run};
@@ -208,7 +208,7 @@ fn take_snapshot(log: &Log<SharedDisk>) -> u64 {
         index,
         term: 1,
         time_us: index,
-        membership: Membership::new(1, 0, members).expect("valid"),
+        membership: Membership::new(HistoryId(1), 0, members).expect("valid"),
         machine: MachineFormat::default(),
     };
     let mut file = log.snapshots().create(&meta).expect("created");

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use rustix::fs::{Advice, fadvise};
-use storage::Dir;
+use storage::{Dir, Proposer};
 
 use super::*;
 
@@ -75,7 +75,7 @@ fn append_bytes<D: Dir>(log: &mut Log<D>, len: usize) {
         index,
         term: 1,
         time_us: index,
-        proposer: 1,
+        proposer: Proposer(1),
         token: 0,
         kind: 1,
     };

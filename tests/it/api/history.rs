@@ -248,7 +248,9 @@ fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
     let disk = storage::Disk::new(places.data_dir(2).join("group-0"));
     let (options, cluster) = (storage::Options::default(), node.status().cluster);
     let (log, _) = storage::Log::open(disk, options, cluster, 0, NodeId(3)).expect("an intact log");
-    log.known_peers().reset(0).expect("written");
+    log.known_peers()
+        .reset(storage::HistoryId::NONE)
+        .expect("written");
     log.close().expect("it is closed");
     let node = places.start(2, machines[2].clone());
     node.shutdown().expect("an orderly end");

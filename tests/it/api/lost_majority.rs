@@ -179,7 +179,7 @@ fn a_former_member_does_not_recruit_a_waiting_node_by_asking_for_the_time() {
     let peers = std::fs::read(nodes.path(3).join("group-0/peers")).expect("it knows 2");
     let len = usize::from(u16::from_le_bytes([peers[14], peers[15]]));
     let known = storage::Membership::decode(&peers[16..][..len]).expect("sound");
-    assert_eq!(known.founding, 0, "it still waits");
+    assert!(known.history.is_none(), "it still waits");
 
     nodes.start(1, &[1, 2]);
     nodes.add(3);

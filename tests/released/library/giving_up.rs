@@ -5,7 +5,7 @@
 use std::fs;
 
 use ringraft::NodeId;
-use storage::{Disk, Log, Member, Membership, Options};
+use storage::{Disk, HistoryId, Log, Member, Membership, Options};
 
 use super::open_log;
 use crate::release::Release;
@@ -35,7 +35,7 @@ fn record() {
     for name in ["before", "after"] {
         let (group, mut options) = (dir.path().join(name), Options::default());
         let founders = [1, 2, 3].map(|id| Member::voter(NodeId(id), format!("127.0.0.1:{id}")));
-        options.founding = Some(Membership::new(1, 0, founders.into()).expect("valid"));
+        options.founding = Some(Membership::new(HistoryId(1), 0, founders.into()).expect("valid"));
         let opened = Log::open(Disk::new(&group), options, CLUSTER, 0, NodeId(1));
         let mut log = opened.expect("it opens").0;
         log.lost_records(LOST_INDEX, 2).expect("written");

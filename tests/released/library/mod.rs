@@ -662,7 +662,10 @@ fn the_stored_seats_name_the_directories_and_the_absent_founder_takes_its_own() 
         let stored = inspect(&dir.join("1/group-0")).expect("read");
         let seats = stored.membership_in_force().expect("members");
         assert!(seats.author().is_some(), "{seats:?}");
-        let are_taken = seats.members().iter().map(|seat| seat.incarnation != 0);
+        let are_taken = seats
+            .members()
+            .iter()
+            .map(|seat| seat.incarnation.is_some());
         assert!(are_taken.eq([true, true, false]), "{seats:?}");
         for (nodes, open_seats) in [(vec![1, 2], vec![NodeId(3)]), (vec![1, 2, 3], vec![])] {
             case.nodes = nodes;

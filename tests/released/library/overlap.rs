@@ -12,7 +12,7 @@ use std::{fs, mem};
 
 use storage::journal::{JournalOptions, replay};
 use storage::record::{Header, KIND_COMMAND, encode_into};
-use storage::{Disk, Env, FlushBackend, Log, SharedDisk, StorageError};
+use storage::{Disk, Env, FlushBackend, Log, Proposer, SharedDisk, StorageError};
 use test_support::processes::DEADLINE;
 
 use super::{Case, erase_from, find, open_log, with_case};
@@ -84,7 +84,7 @@ pub(super) fn write_rounds(case: &mut Case, dir: &Path) {
         index: found.last_index,
         term: found.vote.term,
         time_us: found.last_time_us,
-        proposer: 0,
+        proposer: Proposer::NONE,
         token: 0,
         kind: KIND_COMMAND,
     };

@@ -17,21 +17,25 @@ use std::sync::Arc;
 
 use ringbuf::Waker;
 use storage::{
-    Dir, Exclusion, ExclusionCause, KnownPeers, LifeCycleFiles, Log, StartList, StorageError,
+    Dir, Exclusion, ExclusionCause, HistoryId, Incarnation, KnownPeers, LifeCycleFiles, Log,
+    StartList, StorageError,
 };
 
 use crate::flow::links::handoff::slot::Slot;
 use crate::types::NodeId;
 use crate::wire::level::Level;
 
-/// The group that this directory belongs to from now on (`storage::Membership::founding`).
+/// The group that this directory belongs to from now on (`storage::Membership::history`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewGroup {
     /// The node joins this group.
-    Joined(u64),
+    Joined(HistoryId),
     /// The node goes on alone, and forgets its peers. `parent`: the history that the node
     /// continues.
-    Reset { number: u64, parent: u64 },
+    Reset {
+        history: HistoryId,
+        parent: HistoryId,
+    },
     /// The node founds no group, forgets its peers, and waits to join a group of this cluster.
     /// `list` stands for the node's list of members. `generation`: the group's generation, if later
     /// than the host's.
@@ -50,7 +54,7 @@ pub(crate) type SetGeneration = Arc<dyn Fn(u16) -> Result<(), StorageError> + Se
 pub(crate) struct Update {
     pub(crate) group: Option<NewGroup>,
     /// Peers, each with the incarnation of its directory.
-    pub(crate) incarnations: Vec<(NodeId, u64)>,
+    pub(crate) incarnations: Vec<(NodeId, Incarnation)>,
     /// The ids of the peers that stay in the file.
     pub(crate) kept: Vec<NodeId>,
     /// This node takes no part any more.
@@ -171,10 +175,10 @@ impl<D: Dir> PeerFiles<D> {
 
     fn write(&mut self, update: &Update) -> Result<(), StorageError> {
         match update.group {
-            Some(NewGroup::Joined(group)) => self.known.join(group)?,
-            Some(NewGroup::Reset { number, parent }) => {
+            Some(NewGroup::Joined(history)) => self.known.join(history)?,
+            Some(NewGroup::Reset { history, parent }) => {
                 self.has_reset = true;
-                self.known.reset_from(parent, number)?;
+                self.known.reset_from(parent, history)?;
             }
             Some(NewGroup::GivenUp {
                 cluster,
@@ -182,7 +186,7 @@ impl<D: Dir> PeerFiles<D> {
                 generation,
             }) => {
                 self.has_reset = true;
-                self.known.reset(0)?;
+                self.known.reset(HistoryId::NONE)?;
                 self.files.give_up_founding(cluster, list)?;
                 if let (Some(generation), Some(set)) = (generation, &self.set_generation) {
                     set(generation)?;
@@ -202,7 +206,7 @@ impl<D: Dir> PeerFiles<D> {
 
     /// The peers on disk, for the simulator's checks.
     #[cfg(feature = "sim")]
-    pub(crate) fn known(&self) -> Vec<(NodeId, u64)> {
+    pub(crate) fn known(&self) -> Vec<(NodeId, Incarnation)> {
         self.known.list()
     }
 }

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use ringbuf::ManySender;
 use storage::lock::Mutex;
-use storage::{Membership, SnapshotId};
+use storage::{HistoryId, Incarnation, Membership, Proposer, SnapshotId};
 
 use crate::raft::{Delays, Message};
 use crate::types::NodeId;
@@ -335,8 +335,8 @@ pub(crate) enum BulkMessage {
 /// A decision that the network stage has to record and tell the peers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Order {
-    /// This node goes on alone, as the group `founding`.
-    Reset { founding: u64 },
+    /// This node goes on alone, with this history.
+    Reset { history: HistoryId },
     /// The answer to `PeerEvent::Outranked`: whether the log is empty, and stays so.
     Yield { is_empty: bool },
     /// The committed entry `index` conflicts with that of `leader`.
@@ -372,7 +372,7 @@ pub(crate) enum PeerEvent {
     /// `incarnation` identifies the peer's directory. `has_joined`: the directory has neither
     /// founded the group nor begun with the group's backup.
     Up {
-        incarnation: u64,
+        incarnation: Incarnation,
         has_joined: bool,
         /// This node's history is tentative, and the peer's is not.
         has_history: bool,
@@ -400,8 +400,8 @@ pub(crate) enum PeerEvent {
     Undecided {
         until_us: u64,
     },
-    /// The peer has settled on the founders' number, and the log has no seats.
-    KeepsNumber,
+    /// The peer uses the initial history id as its final id, and the log has no voter records.
+    KeepsHistory,
     /// The peer's member status has changed (`PublishedLifeCycle::statuses`).
     MemberStatus,
     /// This node refuses its former peers: no further event from them follows on this ring.
@@ -433,7 +433,7 @@ pub(crate) enum InBulkMessage {
     /// Entries, verified record by record.
     Append(Message),
     /// Proposals from the node and process `proposer`, for the leader of `term`.
-    Forward { term: u64, proposer: u64 },
+    Forward { term: u64, proposer: Proposer },
     /// The peer forwards no proposals for now: `Message::Paused`.
     Paused(Message),
     /// Tokens of this node's proposals that a leader did not append. A nonzero `limit` is the size

@@ -1,6 +1,6 @@
 //! The facts about a node that are fixed when its group opens.
 
-use storage::{Dir, MachineFormat};
+use storage::{Dir, MachineFormat, Proposer};
 
 use crate::flow::links::context::{Context, StartState};
 use crate::flow::links::shared::start_time::{Clocks, Offsets, StartTime};
@@ -11,10 +11,8 @@ use crate::types::{Index, NodeId};
 pub(crate) struct NodeIdentity {
     pub(crate) id: NodeId,
     pub(crate) group: u32,
-    /// The proposer of entries proposed here: the node id in the upper half, and a random number in
-    /// the lower. The number is drawn when the group opens, so that entries of an earlier run are
-    /// never mistaken for entries of this run.
-    pub(crate) proposer: u64,
+    /// Marks the entries that this process proposes.
+    pub(crate) proposer: Proposer,
     /// The state machine format that this node writes into its snapshots, and can read.
     pub(crate) machine: MachineFormat,
     /// The settings that this node's state machine is configured with, encoded
@@ -37,7 +35,7 @@ impl NodeIdentity {
         Self {
             id,
             group: context.config.group.id,
-            proposer: id.to_u64() << 32 | u64::from(context.nonce as u32),
+            proposer: Proposer::new(id, context.nonce as u32),
             machine: format_of(machine),
             settings: settings.into(),
             unproven_state: match &state.gap {

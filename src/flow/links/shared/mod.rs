@@ -176,7 +176,7 @@ impl Shared {
             report,
             life_cycle: PublishedLifeCycle::new(
                 context.flags(),
-                context.member.member_status.history.number,
+                context.member.member_status.history.id,
             ),
             handoff: Handoff::new(wakers.background.clone(), wakers.apply.clone()),
             // The other half of the shutdown's limit is for the flush and the verification.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering};
 
-use storage::Dir;
+use storage::{Dir, RandomHalf};
 
 use crate::config::group::GroupConfig;
 use crate::event::EventLog;
@@ -152,13 +152,13 @@ impl NetworkCells {
     }
 
     /// The random half of the history id in the log. A restore changes it, and a skipped command
-    /// does not. 0 until the history id is final.
-    pub(crate) fn random_half(&self) -> u32 {
-        self.random_half.load(Ordering::Relaxed)
+    /// does not. None until the history id is final.
+    pub(crate) fn random_half(&self) -> RandomHalf {
+        RandomHalf(self.random_half.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn set_random_half(&self, _: &NetworkWriter, random_half: u32) {
-        self.random_half.store(random_half, Ordering::Relaxed);
+    pub(crate) fn set_random_half(&self, _: &NetworkWriter, random_half: RandomHalf) {
+        self.random_half.store(random_half.0, Ordering::Relaxed);
     }
 
     /// The node has given up its own group, and waits to join the group of this cluster and

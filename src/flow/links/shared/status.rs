@@ -120,7 +120,7 @@ impl Shared {
             lowest_format_level: levels.lowest(&self.report.members.get()).bits() as u32,
             version_in_force,
             version_held_back_by: self.consensus.version_held_back_by(version_in_force),
-            founding: self.report.members.get().founding,
+            founding: self.report.members.get().history.0,
             open_seats: open_seats(&self.report.members.get()).collect(),
             members,
             change,

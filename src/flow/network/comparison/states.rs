@@ -127,13 +127,15 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
+    use storage::HistoryId;
+
     use super::*;
 
     /// Voters 1 to 3, and learner 4.
     fn members() -> Membership {
         let mut members: Vec<Member> = (1..=4).map(|id| Member::voter(NodeId(id), "")).collect();
         (members[3].voter, members[3].learner) = (false, true);
-        Membership::new(7, 0, members).expect("four members")
+        Membership::new(HistoryId(7), 0, members).expect("four members")
     }
 
     fn message(index: Index, version: u32, value: u64) -> DigestMessage {
@@ -183,7 +185,8 @@ mod tests {
             outgoing: id <= 3,
             ..Member::voter(NodeId(id), "")
         };
-        let mut joint = Membership::new(7, 5, (1..=5).map(member).collect()).expect("members");
+        let mut joint =
+            Membership::new(HistoryId(7), 5, (1..=5).map(member).collect()).expect("members");
         joint.joint = true;
         let told = [(4, 0xb), (3, 0xb), (2, 0xb)];
         assert_eq!(verdicts(&joint, &told), [None, None, Some(false)]);

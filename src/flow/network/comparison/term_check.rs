@@ -27,7 +27,7 @@
 //! term 1, so their logs seem to match. A tentative node therefore takes no append until its leader
 //! has answered for that entry, which it always does.
 
-use storage::{Reader, record};
+use storage::{Proposer, Reader, record};
 
 use crate::flow::network::link::Link;
 use crate::raft::Append;
@@ -151,7 +151,7 @@ impl TermCheck {
             let is_missing = log.written() < theirs.index && leads(theirs.term);
             let own = own.or(is_missing.then_some(EntryMark {
                 time_us: 0,
-                proposer: 0,
+                proposer: Proposer::NONE,
                 ..theirs
             }));
             let has_answer = own.is_some_and(|own| own.index == 1);
@@ -232,7 +232,7 @@ mod tests {
                 index,
                 term: entry[..1].parse().expect("a term"),
                 time_us: 0,
-                proposer: entry.as_bytes()[1].into(),
+                proposer: Proposer(entry.as_bytes()[1].into()),
                 token: 0,
                 kind: record::KIND_COMMAND,
             };

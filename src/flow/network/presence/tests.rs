@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use storage::{HistoryId, Incarnation};
+
 use super::*;
 use crate::life_cycle::rules::History;
 
 /// The groups of the random test. Few, so that both sides often have the same one open.
 const GROUPS: u32 = 4;
 
-fn member(group: u32, incarnation: u64) -> Announcement {
+fn member(group: u32, incarnation: Incarnation) -> Announcement {
     Announcement {
         place: Default::default(),
         command_version: 0,
@@ -39,14 +41,14 @@ struct Host {
     /// Frames to this side, with their connection.
     incoming: VecDeque<(u64, u8, Vec<u8>)>,
     /// Groups between `Up` and `Down`, with the peer's incarnation.
-    up: BTreeMap<u32, u64>,
+    up: BTreeMap<u32, Incarnation>,
     ups: usize,
     refused: Vec<(u32, bool, GroupRefusal)>,
 }
 
 /// The directory that the group's file of known peers does not accept.
-fn is_wiped(incarnation: u64) -> bool {
-    incarnation.is_multiple_of(5)
+fn is_wiped(incarnation: Incarnation) -> bool {
+    incarnation.0.is_multiple_of(5)
 }
 
 /// Hosts 0 and 1; to the other side they have these numbers as node ids.
@@ -90,7 +92,7 @@ impl Pair {
 
     fn open(&mut self, side: usize, change: impl FnOnce(&mut Announcement), group: u32) {
         self.next_incarnation += 1;
-        let mut member = member(group, self.next_incarnation);
+        let mut member = member(group, Incarnation(self.next_incarnation));
         change(&mut member);
         self.hosts[side].open.insert(group, member);
         self.hosts[side].presence.open(member);
@@ -157,7 +159,7 @@ impl Pair {
                     assert_eq!(peer, other);
                     if is_wiped(incarnation) {
                         let refusal = GroupRefusal::Incarnation {
-                            ours: 1,
+                            ours: Incarnation(1),
                             theirs: incarnation,
                         };
                         host.presence.refuse(peer, group, refusal);
@@ -205,13 +207,13 @@ impl Pair {
     }
 
     /// The groups that must be up after [`Pair::settle`], with the incarnations of both members.
-    fn expected(&self) -> Vec<(u32, [u64; 2])> {
+    fn expected(&self) -> Vec<(u32, [Incarnation; 2])> {
         let matches = |one: u64, two: u64| one == two || one == 0 || two == 0;
         let [one, two] = &self.hosts;
         let both = one.open.values().filter_map(|one| {
             let two = two.open.get(&one.group)?;
             let is_accepted = matches(one.kind.into(), two.kind.into())
-                && matches(one.history.number, two.history.number)
+                && matches(one.history.id.0, two.history.id.0)
                 && !is_wiped(one.incarnation)
                 && !is_wiped(two.incarnation);
             is_accepted.then_some((one.group, [one.incarnation, two.incarnation]))
@@ -252,11 +254,11 @@ fn open_or_close(pair: &mut Pair, random: &mut Random) {
         pair.close(side, group);
         return;
     }
-    let (kind, founding) = (random.below(6), random.below(6));
+    let (kind, history) = (random.below(6), random.below(6));
     let change = |member: &mut Announcement| {
         // Mostly unknown or the same.
         member.kind = kind.saturating_sub(3) as u16;
-        member.history.number = founding.saturating_sub(3);
+        member.history.id = HistoryId(history.saturating_sub(3));
     };
     pair.open(side, change, group);
 }
@@ -300,7 +302,7 @@ fn each_change_causes_one_up_of_each_group_that_comes_up() {
             }
             pair.settle();
             pair.check();
-            let is_new = |up: &&(u32, [u64; 2])| reconnects || !before.contains(up);
+            let is_new = |up: &&(u32, [Incarnation; 2])| reconnects || !before.contains(up);
             let new = pair.expected().iter().filter(is_new).count();
             let wiped = pair.hosts.iter().flat_map(|host| host.open.values());
             // A refusal takes a moment: until it arrives, the refused side considers the group up.
@@ -337,21 +339,22 @@ fn different_members_refuse_each_other_once_and_say_why() {
     let mut pair = Pair::connected();
     pair.open(0, |member| member.kind = 1, 0);
     pair.open(1, |member| member.kind = 2, 0);
-    pair.open(0, |member| member.history.number = 7, 1);
-    pair.open(1, |member| member.history.number = 8, 1);
+    pair.open(0, |member| member.history.id = HistoryId(7), 1);
+    pair.open(1, |member| member.history.id = HistoryId(8), 1);
     pair.settle();
     for (side, ours, theirs) in [(0, 1, 2), (1, 2, 1)] {
         let kind = GroupRefusal::Kind { ours, theirs };
-        let founding = GroupRefusal::Founding {
-            ours: ours + 6,
-            theirs: theirs + 6,
+        let history = GroupRefusal::History {
+            ours: HistoryId(ours + 6),
+            theirs: HistoryId(theirs + 6),
         };
         let refused = &pair.hosts[side].refused;
-        assert_eq!(refused, &[(0, false, kind), (1, false, founding)]);
+        assert_eq!(refused, &[(0, false, kind), (1, false, history)]);
     }
     // It is opened again with the right state machine.
     pair.close(1, 0);
-    let restarted = |member: &mut Announcement| (member.kind, member.incarnation) = (1, 2);
+    let restarted =
+        |member: &mut Announcement| (member.kind, member.incarnation) = (1, Incarnation(2));
     pair.open(1, restarted, 0);
     pair.settle();
     assert_eq!(pair.hosts.each_ref().map(|host| host.up.len()), [1, 1]);
@@ -360,11 +363,14 @@ fn different_members_refuse_each_other_once_and_say_why() {
 #[test]
 fn members_that_know_each_other_otherwise_both_learn_of_it() {
     let mut pair = Pair::connected();
-    pair.open(0, |member| member.incarnation = 5, 0);
-    pair.open(1, |member| member.incarnation = 10, 0);
+    pair.open(0, |member| member.incarnation = Incarnation(5), 0);
+    pair.open(1, |member| member.incarnation = Incarnation(10), 0);
     pair.settle();
     for (side, ours, theirs) in [(0, 5, 10), (1, 10, 5)] {
-        let refused = |theirs| GroupRefusal::Incarnation { ours: 1, theirs };
+        let refused = |theirs| GroupRefusal::Incarnation {
+            ours: Incarnation(1),
+            theirs: Incarnation(theirs),
+        };
         let expected = [(0, false, refused(theirs)), (0, true, refused(ours))];
         assert_eq!(pair.hosts[side].refused, expected);
     }
@@ -374,22 +380,25 @@ fn members_that_know_each_other_otherwise_both_learn_of_it() {
 fn a_refusal_reaches_only_the_directory_that_it_means() {
     let mut pair = Pair::connected();
     pair.open(0, |_| {}, 0);
-    pair.open(1, |member| member.incarnation = 5, 0);
+    pair.open(1, |member| member.incarnation = Incarnation(5), 0);
     pair.send(1, usize::MAX);
     pair.send(0, usize::MAX);
     pair.receive(0); // Host 0 refuses it.
     pair.send(0, usize::MAX);
     // Meanwhile the directory is exchanged for the right one.
     pair.close(1, 0);
-    pair.open(1, |member| member.incarnation = 6, 0);
+    pair.open(1, |member| member.incarnation = Incarnation(6), 0);
     pair.settle();
     assert_eq!(pair.hosts[1].refused, []);
-    assert_eq!(pair.hosts[0].up[&0], 6);
+    assert_eq!(pair.hosts[0].up[&0], Incarnation(6));
     // If it is not exchanged, it learns of the refusal.
     pair.close(1, 0);
-    pair.open(1, |member| member.incarnation = 5, 0);
+    pair.open(1, |member| member.incarnation = Incarnation(5), 0);
     pair.settle();
-    let refusal = GroupRefusal::Incarnation { ours: 1, theirs: 5 };
+    let refusal = GroupRefusal::Incarnation {
+        ours: Incarnation(1),
+        theirs: Incarnation(5),
+    };
     assert_eq!(pair.hosts[1].refused, [(0, true, refusal)]);
 }
 
@@ -398,8 +407,8 @@ fn thousands_of_groups_come_up_in_frames_of_limited_size() {
     for count in [999, 1000, 1001, 3000] {
         let mut pair = Pair::connected();
         for group in 0..count {
-            pair.open(0, |member| member.incarnation = 1, group);
-            pair.open(1, |member| member.incarnation = 1, group);
+            pair.open(0, |member| member.incarnation = Incarnation(1), group);
+            pair.open(1, |member| member.incarnation = Incarnation(1), group);
         }
         pair.send(0, usize::MAX);
         let frames: Vec<usize> = pair.hosts[1].incoming.iter().map(|f| f.2.len()).collect();
@@ -421,7 +430,7 @@ fn a_peer_with_too_many_groups_keeps_those_within_the_limit() {
     for frame in 0..1100 {
         let rows: Vec<Opening> = (frame * 1000..(frame + 1) * 1000)
             .map(|group| Opening {
-                announcement: member(group, 1),
+                announcement: member(group, Incarnation(1)),
                 number: group,
             })
             .collect();

@@ -283,7 +283,7 @@ impl<D: Dir> Transfer<D> {
 
     /// The peers on disk, for the simulator's checks.
     #[cfg(feature = "sim")]
-    pub(crate) fn known_peers(&self) -> Vec<(NodeId, u64)> {
+    pub(crate) fn known_peers(&self) -> Vec<(NodeId, storage::Incarnation)> {
         self.peer_files.known()
     }
 

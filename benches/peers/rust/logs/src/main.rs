@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, Engine, LogBatch, MessageExt};
 use storage::record::{self, Header};
-use storage::{Env, FlushBackend, FlushState, Log, NodeId, Options, SharedDisk};
+use storage::{Env, FlushBackend, FlushState, Log, NodeId, Options, Proposer, SharedDisk};
 
 /// The longest wait for direct flushes, which only some file systems get.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -134,7 +134,7 @@ impl Appender for Ours {
                 index,
                 term: 1,
                 time_us: 0,
-                proposer: 1,
+                proposer: Proposer(1),
                 token: index,
                 kind: 1,
             };
