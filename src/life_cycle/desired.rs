@@ -38,6 +38,7 @@ impl DesiredMembers {
         last: Option<StartList>,
         members: Arc<Membership>,
     ) -> Self {
+        assert!(!members.joint, "the list is compared with {members:?}");
         let unchanged = last.as_ref().filter(|last| last.list == *list);
         let mut desired = Self {
             list,
@@ -87,6 +88,7 @@ impl DesiredMembers {
 
     /// Ends the pending change if the committed `members` match the list.
     pub(crate) fn settle(&mut self, members: &Membership) {
+        assert!(!members.joint, "a change to {members:?} is in progress");
         if self.is_pending && is_as_listed(members, &self.list) {
             (self.is_pending, self.is_unsaved) = (false, true);
         }

@@ -61,6 +61,17 @@ impl MemberFlags {
         ]
     }
 
+    /// Whether each flag that changes in only one direction has kept to that direction.
+    fn may_come_after(self, before: Self) -> bool {
+        let stays_set = |flag: fn(Self) -> bool| flag(self) || !flag(before);
+        stays_set(|it| it.has_history)
+            && stays_set(|it| it.has_commands)
+            && stays_set(|it| it.is_written)
+            && stays_set(|it| it.has_later_members)
+            && stays_set(|it| !it.is_tentative)
+            && stays_set(|it| !it.replaces)
+    }
+
     fn bits(mut self) -> u16 {
         let fields = self.fields().into_iter().enumerate();
         fields.map(|(at, field)| u16::from(*field) << at).sum()
@@ -122,7 +133,12 @@ impl PublishedLifeCycle {
     /// Returns whether the flags have changed.
     pub(crate) fn publish(&self, _: &ConsensusWriter, flags: MemberFlags) -> bool {
         let bits = flags.bits();
-        self.flags.swap(bits, Ordering::AcqRel) != bits
+        let before = self.flags.swap(bits, Ordering::AcqRel);
+        if before != bits {
+            let before = PackedFlags(before).unpack();
+            assert!(flags.may_come_after(before), "{before:?} became {flags:?}");
+        }
+        before != bits
     }
 
     pub(crate) fn history(&self) -> HistoryId {

@@ -68,6 +68,7 @@ pub(crate) enum Step {
 
 impl Group<'_> {
     pub(crate) fn next_step(&self) -> Step {
+        assert!(!self.members.joint, "{:?} is joint", self.members);
         if let Some(next) = self.replace_lost() {
             return Step::Change(next, "a member has lost its directory");
         }

@@ -568,6 +568,8 @@ impl Admission {
             ..
         }) = group
         {
+            assert!(self.outranked.is_some(), "{group:?} without a decision");
+            assert_eq!(self.peers.history, History::default(), "after {group:?}");
             self.generation = generation.unwrap_or(self.generation);
             self.shared
                 .network

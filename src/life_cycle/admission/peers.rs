@@ -193,6 +193,11 @@ impl Peers {
             peer.is_recording = true;
             self.update();
         }
+        assert!(
+            self.is_updating || !self.peers[at].is_recording,
+            "no write is requested for {:?}",
+            self.peers[at]
+        );
         Some(admission)
     }
 
@@ -241,6 +246,11 @@ impl Peers {
 
     /// Makes this directory join a peer's group, unless a change of group is already pending.
     pub(super) fn join(&mut self, id: NodeId) {
+        assert_eq!(
+            self.history.id,
+            HistoryId::NONE,
+            "the node joins a second history"
+        );
         let theirs = self.directory(id).history;
         if theirs.id.is_some() && !theirs.is_tentative && self.new_group.is_none() {
             self.new_group = Some(NewGroup::Joined(theirs.id));
@@ -250,6 +260,10 @@ impl Peers {
 
     /// This node forgets its peers: it goes on alone as a new group, or gives up founding.
     pub(super) fn leave(&mut self, group: NewGroup) {
+        assert!(
+            !matches!(group, NewGroup::Joined(_)),
+            "{group:?} is no departure"
+        );
         self.peers.clear();
         if let NewGroup::Reset { history, .. } = group {
             self.settle(history);
@@ -325,6 +339,10 @@ impl Peers {
 
     /// Records that this node is excluded.
     pub(super) fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
+        assert_eq!(
+            self.exclusion, None,
+            "{exclusion:?} is the second exclusion"
+        );
         self.exclusion = Some(Box::new((exclusion, cause)));
         self.update();
     }
@@ -356,7 +374,7 @@ impl Peers {
         let Some(mut update) = self.request.take_answer().transpose()? else {
             return Ok(Default::default());
         };
-        debug_assert!(self.is_updating, "{update:?} was not requested");
+        assert!(self.is_updating, "{update:?} was not requested");
         self.is_updating = false;
         self.exclusion.take_if(|_| update.exclusion.is_some());
         // The group or a peer's directory may have been replaced meanwhile.

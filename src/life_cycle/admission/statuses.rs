@@ -267,6 +267,10 @@ impl StatusExchange {
             link.introduce(self.shared.network.cluster(), member_status.encode_note());
         }
         for contact in self.contacts.iter_mut().filter(|it| it.is_untold) {
+            assert!(
+                contact.state >= ContactState::Refused,
+                "{contact:?} has not announced the group"
+            );
             member_status.refuses_address =
                 contact.state == ContactState::Up && peers.is_elsewhere(contact.id);
             link.send_member_status(

@@ -262,6 +262,11 @@ impl Admission {
             return;
         }
         if let Some(joins) = joins {
+            let may_be_empty = [ExclusionCause::NoCommands, ExclusionCause::OtherDirectory];
+            assert!(
+                may_be_empty.contains(&reason.cause),
+                "{joins:?} after {reason:?}"
+            );
             self.outranked = Some(Box::new(Outranked { reason, joins }));
             tools.report(self.own.id, PeerEvent::Outranked);
         } else {
@@ -279,6 +284,11 @@ impl Admission {
             cause,
         }: Reason,
     ) {
+        assert_eq!(
+            matches!(mismatch, Mismatch::Entry(_)),
+            cause == ExclusionCause::Diverged,
+            "the file cannot hold {mismatch:?} with {cause:?}"
+        );
         if !std::mem::replace(&mut self.statuses.is_excluded, true) {
             let incarnation = self.own.incarnation;
             self.peers.exclude(
@@ -308,6 +318,7 @@ impl Admission {
 
     /// This node goes on alone, as the history with this number.
     fn reset(&mut self, tools: &mut Tools<'_>, history: HistoryId) {
+        assert!(history.is_some(), "a reset needs a history id");
         self.disconnect_all(tools);
         let parent = self.shared.report.members.get().history;
         self.peers.leave(NewGroup::Reset { history, parent });

@@ -241,12 +241,19 @@ pub(crate) struct LifeCycle {
 
 impl LifeCycle {
     pub(crate) fn new(mut start: Start) -> Self {
-        if start.flags.is_written {
+        let Start { own, flags, .. } = start;
+        assert!(flags.has_commands || !flags.is_written, "{flags:?}");
+        let may_be_tentative = !flags.has_commands && !own.has_joined;
+        assert!(
+            may_be_tentative || !flags.is_tentative,
+            "{own:?} has {flags:?}"
+        );
+        if flags.is_written {
             start.housekeeping.clear();
         }
         Self {
-            own: start.own,
-            flags: start.flags,
+            own,
+            flags,
             housekeeping: start.housekeeping.into(),
             leaving: None,
             is_review_due: true,
@@ -293,6 +300,11 @@ impl LifeCycle {
                 false
             }
             Event::Leaving(departure) => {
+                assert_eq!(
+                    self.departure(),
+                    None,
+                    "{departure:?} overlaps another departure"
+                );
                 self.leaving = Some(Box::new(Leaving {
                     departure,
                     is_small_drained: false,
@@ -325,7 +337,14 @@ impl LifeCycle {
         if let Some(seats) = self.due_seats(facts) {
             return Some(Action::WriteSeats(seats));
         }
-        self.review_list(now_us, facts, facts.members.joint)
+        let action = self.review_list(now_us, facts, facts.members.joint);
+        assert!(
+            action.is_none() || facts.leads && !facts.members.joint,
+            "{action:?} in {:?}; leads: {}",
+            facts.members,
+            facts.leads
+        );
+        action
     }
 
     /// Takes the result of the last action, with the facts after it.

@@ -67,6 +67,15 @@ impl LifeCycle {
         };
         self.awaits_commit = are_due || phase == Phase::Uncommitted;
         self.open_seats = open_seats(&facts.members).collect();
+        assert!(
+            !(self.flags.is_tentative && self.flags.has_commands),
+            "{:?} in {phase:?}",
+            self.flags
+        );
+        assert!(
+            facts.leads || !self.defers_proposals,
+            "a follower defers proposals in {phase:?}"
+        );
     }
 
     /// Whether no leader can draw another number for this node's history.
@@ -149,6 +158,17 @@ impl LifeCycle {
                 .history
                 .with_random_half(facts.random ^ self.own.incarnation.0);
         }
+        assert!(
+            seated.history.has_same_list(members.history),
+            "{:x} became {:x}",
+            members.history,
+            seated.history
+        );
+        assert_eq!(
+            ids_of(&seated).voters,
+            ids.voters,
+            "the entry changes the voters"
+        );
         Some(seated)
     }
 
