@@ -1,7 +1,8 @@
 //! Advice: the texts that a node shows its operator about the life cycle of its group.
 //!
 //! Each text says what has happened, names the harmless step first, and ends with the section of
-//! the manual that has the rest. A test checks their length and the sections.
+//! the manual that has the details. A test checks the length of each text, and that its section
+//! exists.
 
 use std::fmt::Display;
 
@@ -28,7 +29,8 @@ const LIST: &str = "docs/operating.md#editing-the-member-list";
 const DIVERGED: &str = "docs/operating.md#log-divergence";
 const PODS: &str = "docs/deployment.md#scaling";
 
-/// A peer expects another directory of this node. `follows`: the members follow the list.
+/// For an excluded node: `peer` expects another directory of this node. `follows`: the node runs
+/// with `follow_list`.
 pub(crate) fn replaced(peer: &str, follows: bool) -> String {
     let option = if follows { "" } else { " with --rejoin" };
     format!(
@@ -37,7 +39,7 @@ pub(crate) fn replaced(peer: &str, follows: bool) -> String {
     )
 }
 
-/// The node's group shares a seat with another one, and the node has stopped.
+/// For an excluded node: its group and the group of `peer` both claim one member.
 pub(crate) fn founded_over(peer: &str) -> String {
     format!(
         "this node has stopped, with its data intact: its group shares a seat with that of {peer}. If a volume is not mounted, save this \
@@ -45,7 +47,7 @@ pub(crate) fn founded_over(peer: &str) -> String {
     )
 }
 
-/// The members of the node's group were reset on a peer.
+/// For an excluded node: an operator has reset the members of its group on `peer`.
 pub(crate) fn reset_elsewhere(peer: &str) -> String {
     format!(
         "this node has stopped, with its data intact: the members were reset on {peer}, which may lack commands. To undo that, stop \
@@ -53,7 +55,7 @@ pub(crate) fn reset_elsewhere(peer: &str) -> String {
     )
 }
 
-/// A committed entry conflicts with the leader's.
+/// For an excluded node: its entry at `index` conflicts with the entry of the leader `peer`.
 pub(crate) fn diverged(peer: &str, index: u64) -> String {
     format!(
         "entry {index} conflicts with that of the leader, {peer}: a majority has lost acknowledged entries. This node answers nothing \
@@ -61,7 +63,8 @@ pub(crate) fn diverged(peer: &str, index: u64) -> String {
     )
 }
 
-/// A node has connected with another directory than before. `follows`: the members follow the list.
+/// A node has connected with another directory than the recorded one. `follows`: this node runs
+/// with `follow_list`.
 pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
     let start = if follows {
         ""
@@ -73,7 +76,8 @@ pub(crate) fn other_directory(refusal: &dyn Display, follows: bool) -> String {
     )
 }
 
-/// A node has connected with a new directory, and already asks for the seat of its lost one.
+/// A node has connected with a new directory, and already asks for the voter record of its lost
+/// directory.
 pub(crate) fn new_directory(refusal: &dyn Display) -> String {
     format!(
         "{refusal}, which asks for the seat. A leader gives it; if there is none, start the voters that are down. If its volume \
@@ -89,7 +93,7 @@ pub(crate) fn other_address(id: NodeId) -> String {
     )
 }
 
-/// Two nodes have histories that do not fit.
+/// Two nodes refuse each other because their histories do not fit.
 pub(crate) fn other_history(theirs: HistoryId, ours: HistoryId) -> String {
     format!(
         "the two nodes belong to different groups ({theirs:#x} and {ours:#x}). An empty one waits to be added. Otherwise one was \
@@ -97,7 +101,7 @@ pub(crate) fn other_history(theirs: HistoryId, ours: HistoryId) -> String {
     )
 }
 
-/// An empty node has given up founding.
+/// An empty node has given up the bootstrap.
 pub(crate) fn waiting_to_join() -> String {
     format!(
         "waiting to join: this directory is empty, and the peer belongs to a group that exists, whose leader has to add this node. If \
@@ -105,7 +109,8 @@ pub(crate) fn waiting_to_join() -> String {
     )
 }
 
-/// Only some members were restored from a backup, and these voters are absent.
+/// Only some members were restored from a backup, so an election needs all voters. The voters `ids`
+/// are absent.
 pub(crate) fn restore_waits(ids: &str) -> String {
     format!(
         "this restored group waits for {ids}: an empty member votes only if all do, because an absent one may have later commands. \
@@ -113,7 +118,7 @@ pub(crate) fn restore_waits(ids: &str) -> String {
     )
 }
 
-/// A new group needs these voters to begin.
+/// A bootstrap cannot begin until the voters `ids` have connected.
 pub(crate) fn founding_waits(ids: &str) -> String {
     format!(
         "a new group needs all its voters once, and waits for {ids}. If this node's volume is not mounted, mount it. Otherwise start \
@@ -122,7 +127,7 @@ pub(crate) fn founding_waits(ids: &str) -> String {
     )
 }
 
-/// Founders have not run yet.
+/// The initial members `ids` were absent at the bootstrap, so their voter records are open.
 pub(crate) fn open_seats(ids: &str) -> String {
     format!(
         "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start every voter that is \
@@ -130,8 +135,8 @@ pub(crate) fn open_seats(ids: &str) -> String {
     )
 }
 
-/// The list of a node differs from the members, and asks for no change. `set`: the command that
-/// would make it the members.
+/// A node's list differs from the members, but is not pending. `set` is the command that would
+/// change the members to match the list.
 pub(crate) fn list_ignored(follows: bool, set: &str) -> String {
     let why = if follows {
         ", and only a list that has changed asks for a change"
@@ -144,7 +149,7 @@ pub(crate) fn list_ignored(follows: bool, set: &str) -> String {
 }
 
 impl Deployment {
-    /// Too few voters have the changed list.
+    /// Only `count` voters have the edited list, and the leader acts when `enough` voters have it.
     pub(crate) fn too_few_lists(self, count: usize, enough: usize) -> String {
         let step = match self {
             Self::Machines => format!(
@@ -157,7 +162,8 @@ impl Deployment {
         )
     }
 
-    /// The node of a line that differs from the members cannot be added or moved.
+    /// The list adds or moves the node `id`, but the leader cannot do that yet, for the reason
+    /// `why`.
     pub(crate) fn absent(self, id: NodeId, address: &str, why: &str) -> String {
         let step = match self {
             Self::Machines => {
@@ -172,7 +178,7 @@ impl Deployment {
         )
     }
 
-    /// The `voters` have no majority without those that are `gone`. `dir`: the directory of the
+    /// The `voters` have no majority without the voters in `gone`. `dir` is the directory of the
     /// group.
     pub(crate) fn lost_majority(self, voters: &str, gone: &str, dir: &str) -> String {
         let steps = match self {

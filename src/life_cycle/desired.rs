@@ -1,38 +1,44 @@
-//! The desired members: a list that has changed since the last start, and still asks for a change.
-//! The log decides who the members are. An unchanged list asks for nothing, so a stale file never
-//! undoes the change of an administrator.
+//! The desired members: decides whether this node's list is *pending*, which means that the list
+//! requests a change of the members.
 //!
-//! | event | the list asks for a change |
+//! The log decides who the members are, so only an edit of the list is a request. For example, A, B
+//! and C run with the list A, B, C, and an administrator removes C by a command. When A and B
+//! restart with their unchanged lists, they must not add C again.
+//!
+//! | event | the list is pending |
 //! |---|---|
-//! | a start with another list than the last one, or `Node::set_list` | from now on |
-//! | a start with the same list | if it did before |
-//! | a start without a last list: a new directory, or the first start after an upgrade | no |
-//! | the committed members are as listed | no longer |
-//! | the members are changed away from the list | no longer |
-//! | the members are reset | from now on: the listed nodes are added again |
+//! | a start with another list than at the last start, or `Node::set_list` with another list | yes |
+//! | a start with the same list | as before |
+//! | a start without a saved list: a new directory, or the first start after an upgrade | no |
+//! | the committed members match the list | no |
+//! | a new change of the members contradicts the list | no |
+//! | the members are reset | yes: the listed nodes are added again |
 //!
-//! A change of the members reaches a majority of the voters before it is committed. So the nodes
-//! that only find it in the log later, and for which it may be older than their list, are too few
-//! to undo it.
+//! A change ends the request only on nodes that receive the change before its commit. A node that
+//! finds the change already committed cannot tell whether the change or its list is newer, and
+//! keeps the request. That is safe: a majority of the voters has received the change before the
+//! commit, so the remaining voters are too few to undo the change (`reconcile.rs`).
 
 use std::sync::Arc;
 
 use storage::{Member, Membership, StartList};
 
-/// The list of a node whose members follow it.
+/// The list of a node that runs with `follow_list`, and whether that list is pending.
 #[derive(Clone, Debug)]
 pub(crate) struct DesiredMembers {
     list: Arc<Membership>,
+    /// The list requests a change of the members.
     is_pending: bool,
-    /// The members that the list was last compared with; never joint ones, which may be taken back.
+    /// The members with which the list was last compared. Invariant: they are not joint, because a
+    /// joint change may be abandoned.
     members: Arc<Membership>,
-    /// The directory does not have the present state.
+    /// The directory's file `list` lacks the present state.
     is_unsaved: bool,
 }
 
 impl DesiredMembers {
-    /// `last`: what the directory has saved. `members`: the latest ones in the log that are not
-    /// joint.
+    /// Compares the configured `list` with `last`, the state that the directory has saved.
+    /// `members` are the latest members in the log that are not joint.
     pub(crate) fn at_start(
         list: Arc<Membership>,
         last: Option<StartList>,
@@ -46,19 +52,20 @@ impl DesiredMembers {
             members: unchanged.map_or(members.clone(), |last| Arc::new(last.members.clone())),
             is_unsaved: unchanged.is_none(),
         };
-        // The node may have stopped before it saved what a change meant.
+        // The node may have stopped after a change of the members, and before it saved the effect
+        // of that change on the request.
         desired.follow(members, true);
         desired
     }
 
-    /// The running node has got this list.
+    /// Gives the running node another list. A list that differs becomes pending.
     pub(crate) fn replace(&mut self, list: Arc<Membership>) {
         if list != self.list {
             (self.list, self.is_pending, self.is_unsaved) = (list, true, true);
         }
     }
 
-    /// The directory has not saved the last list.
+    /// Makes the next [`take_unsaved`](Self::take_unsaved) return the state.
     pub(crate) fn mark_unsaved(&mut self) {
         self.is_unsaved = true;
     }
@@ -71,7 +78,8 @@ impl DesiredMembers {
         self.is_pending
     }
 
-    /// Other members are in force. `is_new`: their entry was not committed when it arrived.
+    /// Takes new effective members, and ends or renews the request. `is_new`: their entry was not
+    /// yet committed when it reached this node.
     pub(crate) fn follow(&mut self, members: Arc<Membership>, is_new: bool) {
         if members.joint || members == self.members {
             return;
@@ -86,7 +94,7 @@ impl DesiredMembers {
         self.is_unsaved = true;
     }
 
-    /// Ends the pending change if the committed `members` match the list.
+    /// Ends the request if the committed `members` match the list.
     pub(crate) fn settle(&mut self, members: &Membership) {
         assert!(!members.joint, "a change to {members:?} is in progress");
         if self.is_pending && is_as_listed(members, &self.list) {
@@ -94,7 +102,7 @@ impl DesiredMembers {
         }
     }
 
-    /// Returns the list to save in the directory, if it has changed since the last call.
+    /// Returns the state to save in the directory, if the state has changed since the last call.
     pub(crate) fn take_unsaved(&mut self) -> Option<StartList> {
         std::mem::take(&mut self.is_unsaved).then(|| {
             let mut saved = StartList::default();
@@ -104,7 +112,11 @@ impl DesiredMembers {
         })
     }
 
-    /// Whether a node was as listed before, and is not any more.
+    /// Whether the last change contradicts the list: some node matched the list in `before`, and
+    /// does not match it in the present members.
+    ///
+    /// For example, the members are A, B, C, and the list is A, B, C, D. Adding D as a learner does
+    /// not contradict the list, because D did not match before either. Removing C does.
     fn moves_away(&self, before: &Membership) -> bool {
         let agrees = |members: &Membership, id| match (members.member(id), self.list.member(id)) {
             (Some(member), Some(line)) => fits(member, line),
@@ -115,7 +127,7 @@ impl DesiredMembers {
     }
 }
 
-/// Whether the members are the listed ones.
+/// Whether the members are exactly the listed nodes, with the listed addresses and roles.
 pub(crate) fn is_as_listed(members: &Membership, list: &Membership) -> bool {
     let mut pairs = members.members().iter().zip(list.members());
     !members.joint
@@ -123,7 +135,8 @@ pub(crate) fn is_as_listed(members: &Membership, list: &Membership) -> bool {
         && pairs.all(|(member, line)| fits(member, line))
 }
 
-/// A line without a priority fits any: an administrator may have set one.
+/// Whether a member matches a line of the list. A returning voter counts as a voter. A line without
+/// a priority matches any priority, because an administrator may have set one.
 fn fits(member: &Member, line: &Member) -> bool {
     member.id == line.id
         && member.address == line.address
@@ -140,7 +153,7 @@ pub(super) mod tests {
     use super::*;
     use crate::types::NodeId;
 
-    /// From a text such as `1 2@x 3?`: a voter, one at the address x, and a learner.
+    /// Parses a text such as `1 2@x 3?`: a voter, a voter at the address x, and a learner.
     pub(in crate::life_cycle) fn members(index: u64, text: &str) -> Arc<Membership> {
         let member = |one: &str| {
             let (id, learner) = (NodeId(one[..1].parse().unwrap()), one.ends_with('?'));

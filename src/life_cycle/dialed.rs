@@ -18,7 +18,7 @@ use crate::wire::member_status::{DialedNode, address_number};
 #[derive(Clone, Debug)]
 pub(crate) struct Dialed {
     members: Arc<Membership>,
-    /// The lines of the list that the members do not have. Mostly none.
+    /// The lines of the list that the members lack. Usually there are none.
     listed: Vec<(NodeId, String)>,
 }
 
@@ -30,11 +30,12 @@ impl Dialed {
         Self { members, listed }
     }
 
-    /// Other members are in force. `own`: this node.
+    /// Takes new effective members. `own` is this node's id.
     pub(crate) fn follow(&mut self, members: Arc<Membership>, own: NodeId) {
         let before = std::mem::replace(&mut self.members, members);
         if self.members.members().is_empty() {
-            // The node waits to join, and knows its group only from these.
+            // The node waits to join, and knows the addresses of its group only from the former
+            // members.
             for member in before.members() {
                 if !self.overrides(member.id) {
                     self.listed.push(line_of(member));
@@ -67,11 +68,12 @@ impl Dialed {
         let members = members.filter(|one| !self.overrides(one.id)).cloned();
         let listed = self.listed.iter();
         let listed = listed.map(|(id, address)| Member::voter(*id, address));
-        // Both together may be more than a membership has room for.
+        // The members and the listed nodes together may exceed the capacity of a membership.
         let all = Membership::new(HistoryId::NONE, 0, members.chain(listed).collect());
         all.map_or_else(|_| self.members.clone(), Arc::new)
     }
 
+    /// The members and the listed nodes, in the form of a member status.
     pub(crate) fn dialed_nodes(&self) -> Vec<DialedNode> {
         let members = self.members.members().iter().map(|member| {
             let relation = match seat_of(&self.members, member.id) {

@@ -1,8 +1,8 @@
-//! The members of the group with their addresses, as stored in the log. The core knows only the
-//! members' ids and roles.
+//! The members of the group as the log stores them: with addresses and voter records. The Raft core
+//! knows only the members' ids, roles and priorities, so this file converts between the two forms.
 //!
-//! The consensus stage publishes the membership in force here. The network stage dials these
-//! members, and the status shows them.
+//! The consensus stage publishes the effective members here. The network stage dials these members,
+//! and the status shows them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLockReadGuard};
@@ -16,12 +16,12 @@ use crate::life_cycle::rules::Seat;
 use crate::raft;
 use crate::types::NodeId;
 
-/// The membership in force, for other threads than the consensus stage's.
+/// The effective members, for threads other than the consensus stage's.
 #[derive(Debug)]
 pub(crate) struct PublishedMembers {
-    /// Readers do not wait for each other, so no stage waits for a thread that takes the status.
+    /// Readers do not wait for each other, so no stage waits for a thread that reads the status.
     latest: RwLock<InForce>,
-    /// Rises with each publication.
+    /// Rises with each publication, so that a reader can detect a change without the lock.
     version: AtomicU64,
 }
 
@@ -64,7 +64,7 @@ impl PublishedMembers {
 pub(crate) struct Own {
     pub(crate) id: NodeId,
     pub(crate) incarnation: Incarnation,
-    /// The node did not found the group.
+    /// This node is not an initial member: it has joined the group, or waits to join.
     pub(crate) has_joined: bool,
 }
 
@@ -77,8 +77,12 @@ impl Own {
         }
     }
 
-    /// The ids and roles for this node's core. A member with this node's id but another directory
-    /// gets another name.
+    /// The ids and roles for this node's Raft core. If the member with this node's id means another
+    /// directory, the core gets that member under a different id.
+    ///
+    /// For example, C has lost its disk, and replays an old entry that has C's lost directory as a
+    /// voter. C's core then sees three voters, none of which is C. So the quorum keeps its size,
+    /// and C does not campaign.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);
         if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
@@ -89,8 +93,11 @@ impl Own {
     }
 }
 
-/// A leader names the directory of each voter that it has met ([`with_roles`]). The leader has met
-/// every voter that joined, so a voter without a named directory is a founder.
+/// What `members` record about the directory of the node `id`.
+///
+/// A leader names the directory of each voter that it has met ([`with_roles`]), and it has met
+/// every voter that joined. So a voter without a named directory is an initial member. The members
+/// have an author exactly if the log has voter records.
 pub(crate) fn seat_of(members: &Membership, id: NodeId) -> Seat {
     match members.member(id) {
         Some(member) if member.incarnation.is_some() => Seat::Held(member.incarnation),
@@ -102,7 +109,7 @@ pub(crate) fn seat_of(members: &Membership, id: NodeId) -> Seat {
     }
 }
 
-/// Whether a change in progress has ended with the voters from before the change.
+/// Whether the joint membership `before` was abandoned: `after` has the outgoing voters again.
 pub(crate) fn is_taken_back(before: &Membership, after: &Membership) -> bool {
     let voters = after.members().iter().filter(|one| one.voter);
     let outgoing = before.members().iter().filter(|one| one.outgoing);
@@ -113,13 +120,13 @@ pub(crate) fn is_taken_back(before: &Membership, after: &Membership) -> bool {
         && voters.map(|one| one.id).all(voted_before)
 }
 
-/// The ids of the members whose votes do not count yet.
+/// The ids of the voters with open records, whose promises do not count yet.
 pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = NodeId> {
     let ids = members.members().iter().map(|member| member.id);
     ids.filter(|id| !seat_of(members, *id).counts())
 }
 
-/// The ids, roles and priorities for the core.
+/// The ids, roles and priorities of the members, in the form of the Raft core.
 pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
     let with = |has_role: fn(&Member) -> bool| {
         let members = membership.members().iter();
@@ -137,7 +144,10 @@ pub(crate) fn ids_of(membership: &Membership) -> raft::Membership {
     }
 }
 
-/// The nodes that have connected, each with its directory and whether it is up.
+/// The consensus stage's list of the nodes that were admitted at some time, including this node. It
+/// has the directory of each node, and whether the node is up.
+///
+/// Invariant: each node id occurs at most once.
 #[derive(Clone, Debug)]
 pub(crate) struct MetNodes(Vec<MetNode>);
 
@@ -157,7 +167,7 @@ impl MetNode {
 }
 
 impl MetNodes {
-    /// `nodes`: ids and incarnations. All nodes start as down.
+    /// Takes node ids with their incarnations. No node is up at first.
     pub(crate) fn new(nodes: Vec<(NodeId, Incarnation)>) -> Self {
         let mut met = Self(Vec::new());
         for (id, incarnation) in nodes {
@@ -166,13 +176,13 @@ impl MetNodes {
         met
     }
 
-    /// The directory of a node.
+    /// The directory with which the node was last admitted.
     pub(crate) fn get(&self, id: NodeId) -> Option<Incarnation> {
         let found = self.0.iter().find(|node| node.id() == id);
         found.map(|node| node.incarnation)
     }
 
-    /// Whether a peer is connected and admitted.
+    /// Whether the peer is connected and admitted.
     pub(crate) fn is_up(&self, id: NodeId) -> bool {
         self.0.iter().any(|node| node.id() == id && node.is_up)
     }
@@ -187,7 +197,7 @@ impl MetNodes {
         self.0.retain(|node| keeps(node.id));
     }
 
-    /// Returns the node's previous directory.
+    /// Records the node's directory, and returns the directory that was recorded before.
     pub(crate) fn insert(&mut self, id: NodeId, incarnation: Incarnation) -> Option<Incarnation> {
         if let Some(node) = self.0.iter_mut().find(|node| node.id() == id) {
             let before = node.incarnation;
@@ -204,9 +214,15 @@ impl MetNodes {
     }
 }
 
-/// The membership of entry `index` with these ids and roles. A member's other attributes come from
-/// `target`, or else from `before`. A learner's directory is recorded when the learner is to vote,
-/// or when `target` names the directory.
+/// Builds the membership of entry `index` from the ids and roles that the Raft core has chosen. A
+/// member's other attributes come from `target`, or else from `before`.
+///
+/// A directory that `target` or `before` names stays named. A voter without a named directory gets
+/// the one in `met`, if the leader has met that voter. A learner gets none from `met`.
+///
+/// For example, C is added as a learner, and loses its disk while it catches up. No record has to
+/// change, because C has never counted. The entry that promotes C names the directory that C has
+/// then, and from then on only that directory is C.
 pub(crate) fn with_roles(
     ids: &raft::Membership,
     index: u64,
@@ -215,8 +231,8 @@ pub(crate) fn with_roles(
     author: Option<Author>,
 ) -> Result<Membership, MembershipError> {
     let known = || target.members().iter().chain(before.members());
-    // Only the first membership shows that a group was restored, so the open seats record the
-    // restore.
+    // Only the history id of the initial members shows that a group was restored. So the open
+    // records carry that fact through later changes of the members.
     let is_as_restored = is_restored(before);
     let members = ids.members().map(|id| {
         let versions = || known().filter(move |member| member.id == id);
@@ -234,7 +250,8 @@ pub(crate) fn with_roles(
                 .expect("each id is from one of the two")
                 .clone()
         };
-        // A promotion may be taken back until its joint membership has ended.
+        // A promotion may be abandoned until its joint membership has ended. So a returning voter
+        // keeps its mark that long.
         let may_learn = member.learner || ids.is_joint() && !member.outgoing;
         member.set_returning_voter(may_learn && versions().any(Member::is_returning_voter));
         let is_open = author.is_some() && incarnation.is_none() && ids.is_voter(id);
@@ -313,12 +330,12 @@ mod tests {
             with_roles(&ids, before.index + 1, (before, before), &met, None).expect("they fit")
         };
         let incarnation_of_3 = |membership: &Membership| membership.members()[1].incarnation.0;
-        // Its predecessor has the directory 30.
+        // The leader has met node 3 with the directory 30, which the node then loses.
         let learns = with(&[1], &[3], &first, 30);
         assert_eq!(incarnation_of_3(&learns), 0);
         let votes = with(&[1, 3], &[], &learns, 31);
         assert_eq!(incarnation_of_3(&votes), 31);
-        // From then on nothing else is taken for it.
+        // From then on, the record keeps that directory.
         let later = with(&[1], &[3], &votes, 32);
         assert_eq!(incarnation_of_3(&later), 31);
     }
@@ -364,7 +381,8 @@ mod tests {
             (30, true, 30, true, true),
             (30, true, 31, true, false),
             (30, false, 31, false, false),
-            // Nobody had met a founder, and all who joined later were met before they could vote.
+            // A voter without a named directory is an initial member, because a leader names every
+            // node that joins before that node votes.
             (0, true, 31, false, true),
             (0, true, 31, true, false),
             (0, false, 31, true, true),

@@ -1,8 +1,8 @@
-//! The life-cycle state that the stages publish for each other and for the status. None of this
-//! state changes with each entry.
+//! The state of the life cycle that the stages publish for each other and for the status. None of
+//! this state changes with each entry.
 //!
-//! The consensus stage publishes the node's [`MemberFlags`], and the network stage publishes the
-//! number of the node's history.
+//! The consensus stage publishes the node's [`MemberFlags`]. The network stage publishes the node's
+//! history id, and the member statuses of the peers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
@@ -14,33 +14,39 @@ use crate::types::{Member, NodeId};
 use crate::util::sparse::Sparse;
 use crate::wire::member_status::MemberStatus;
 
-/// Maximum peers whose member status is kept: any node of the cluster can connect.
+/// The most peers whose member status is kept. A limit is needed because any node of the cluster
+/// can connect.
 const MAX_MEMBER_STATUSES: usize = 128;
 
-/// A node's place in its group, as known to the consensus stage. Readers see all flags as of the
-/// same moment.
+/// The node's standing in its group, as the consensus stage knows it. Readers see all flags as of
+/// the same moment.
+///
+/// Invariants: while the group is open, `has_history`, `has_commands`, `is_written` and
+/// `has_later_members` are never cleared, and `is_tentative` and `replaces` are never set again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberFlags {
-    /// The log has entries of a leader of this group.
+    /// The log has entries, and the node has taken part in this group. The entries of a backup
+    /// alone do not count.
     pub(crate) has_history: bool,
-    /// The log has an entry that neither begins a term nor names the members.
+    /// The log has an entry other than the first entry of a term or a membership.
     pub(crate) has_commands: bool,
-    /// The log has a client's command, or a snapshot that may replace such a command.
+    /// The log has a client's command, or a snapshot that may contain one. Implies `has_commands`.
     pub(crate) is_written: bool,
-    /// `History::is_tentative`. By the time the flag is cleared, the members in force have the
-    /// history's number.
+    /// A leader may still draw another id for the node's history. By the time that this flag is
+    /// cleared, the effective members have the final id.
     pub(crate) is_tentative: bool,
-    /// The node's list asks for a change of the members.
+    /// The node's list requests a change of the members (`desired.rs`).
     pub(crate) is_pending: bool,
-    /// The directory replaces a lost directory, and the node heals.
+    /// The directory replaces a lost directory, and the node is still recovering from that data
+    /// loss.
     pub(crate) replaces: bool,
     /// The node leads, or is connected to its leader.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
-    /// The members with which the node started are not the group's. The node has given up founding,
-    /// or a number was drawn.
+    /// The members with which the node started are outdated: the node has given up the bootstrap,
+    /// or a leader has drawn the history id.
     pub(crate) has_later_members: bool,
-    /// The members in force include the node, which is neither removed nor excluded.
+    /// The effective members include the node, and the node is neither removed nor excluded.
     pub(crate) is_member: bool,
 }
 
@@ -78,7 +84,7 @@ impl MemberFlags {
     }
 }
 
-/// [`MemberFlags`] in published form, for a quick comparison.
+/// [`MemberFlags`] as the bits of their atomic, for a quick comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PackedFlags(u16);
 
@@ -93,19 +99,21 @@ impl PackedFlags {
     }
 }
 
+/// The shared cells. The comment of each cell begins with its writer and its readers.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedLifeCycle {
-    /// consensus → all.
+    /// consensus → all: the [`MemberFlags`].
     flags: AtomicU16,
-    /// network → all: the number of the history; 0 until the node has joined.
+    /// network → all: the history id that the node announces; `NONE` while the node waits to join.
     history: AtomicU64,
-    /// consensus → network: a list that replaces the start list.
+    /// consensus → network: a member list that replaces the list with which the node started.
     new_list: Sparse<Option<Arc<Membership>>>,
-    /// network → consensus: the latest member status of each connected peer.
+    /// network → consensus: the latest member status of each connected peer. Invariant: at most one
+    /// for each peer, and at most [`MAX_MEMBER_STATUSES`] in all.
     statuses: Sparse<Vec<(NodeId, Arc<MemberStatus>)>>,
-    /// network → status: the lines of the list that the members do not have.
+    /// network → status: the lines of the node's list that the effective members lack.
     listed: Sparse<Vec<(NodeId, String)>>,
-    /// consensus → status.
+    /// consensus → status: the text of `controller/problems.rs`.
     list_problem: Sparse<Option<String>>,
     /// consensus → status: how often a follower lacked entries that it had acknowledged.
     lost_by_followers: AtomicU64,
@@ -130,7 +138,7 @@ impl PublishedLifeCycle {
         self.packed_flags().unpack()
     }
 
-    /// Returns whether the flags have changed.
+    /// Publishes the flags, and returns whether they have changed.
     pub(crate) fn publish(&self, _: &ConsensusWriter, flags: MemberFlags) -> bool {
         let bits = flags.bits();
         let before = self.flags.swap(bits, Ordering::AcqRel);
@@ -199,7 +207,7 @@ impl PublishedLifeCycle {
         self.list_problem.lock().clone()
     }
 
-    /// Returns whether the problem has changed.
+    /// Publishes the problem, and returns whether it has changed.
     pub(crate) fn set_list_problem(&self, _: &ConsensusWriter, problem: Option<&str>) -> bool {
         let mut known = self.list_problem.lock();
         let has_changed = known.as_deref() != problem;

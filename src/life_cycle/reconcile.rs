@@ -1,31 +1,40 @@
-//! Reconciliation: the changes of the members that a leader makes by itself, one step at a time.
-//! Each step follows from the members in force and from what the connected nodes say, so the next
-//! leader continues where the last one stopped. Each is an ordinary change (`raft/change.rs`),
-//! which a majority has to commit.
+//! Reconciliation: the membership changes that a leader makes by itself, to replace lost
+//! directories and to follow edited member lists.
 //!
-//! | the first of these that holds | step |
+//! A *successor* is a new directory that runs with a member's id, and asks for that member's
+//! record. A *returning voter* is a learner that stands in for a voter with a lost directory, and
+//! is promoted once it has caught up. A list is *agreed* if a majority of the voters supports it
+//! ([`Group::support`]).
+//!
+//! The leader makes one step at a time. Each step is an ordinary change (`raft/change.rs`), which a
+//! majority has to commit. A step follows only from the effective members and the member statuses
+//! of the connected nodes, so the next leader continues where the last leader stopped. The first
+//! row that holds decides:
+//!
+//! | condition | step |
 //! |---|---|
-//! | a voter is back with another directory that asks for its seat, and the holder has had time to connect again | it becomes a learner, marked as a returning voter |
-//! | a learner is back in the same way | the log names its new directory |
-//! | a returning voter has caught up | it votes |
-//! | no list is pending on a majority of the voters (`desired.rs`) | none |
+//! | a voter has a successor, and the voter's recorded directory has had time to reconnect | the voter becomes a returning voter |
+//! | a learner has a successor, likewise | the log names the successor's directory |
+//! | a returning voter has caught up | it becomes a voter |
+//! | no list is agreed, or the members match the agreed list | none |
 //! | a member runs with its directory at the new address of its line | it is moved. The others commit that, since it does not count before |
-//! | a node that the list adds or moves has not connected with that list | none, so a wrong line changes no member. A leader that is not on the list lets a listed voter lead, because that node dials only listed ones |
-//! | the same, and the listed voters bear as many failures without the absent new nodes | the list counts without their lines |
+//! | a node that the list adds, moves or promotes has not connected with that list | none, so that a wrong line changes no member; [`Group::next_leader`] may apply |
+//! | the same, but the list also removes members, and tolerates as many failures without the absent new nodes | the rows below apply, without the lines of the absent nodes |
 //! | the list has new nodes | they become learners |
-//! | the new voters, and a majority of the listed ones, have caught up | the members become the listed ones |
+//! | the new voters, and a majority of the listed voters, have caught up | the members become the listed ones |
 //!
-//! Unless an administrator has made the last change, a voter counts for its list also if that is
-//! unchanged, once it is pending on any voter. So a rollout that is taken back half way takes its
-//! change back.
+//! For example, C of the voters A, B and C restarts with an empty directory. The leader demotes C,
+//! then records C's new directory, and promotes C once C has caught up.
 //!
-//! A seat is given to another directory only after two thirds of `connection_timeout`, and on two
-//! conditions:
+//! A successor gets a record only after it has been connected for two thirds of
+//! `connection_timeout`. If the recorded directory still runs on another machine, that machine has
+//! dialed again by then. Two more conditions hold:
 //!
-//! - The log or another voter's member list has the node's address. `rejoin_with_empty_dir` waives
-//!   this condition.
-//! - The other voters are a majority. The same option waives this one if the log has two voters, or
-//!   no directory for the node.
+//! - The successor runs at the member's address in the log, or at an address that another voter
+//!   lists for that member. `rejoin_with_empty_dir` waives this condition.
+//! - The other voters are a majority, because they have to commit the demotion. The same option
+//!   waives this condition if the log has two voters, or names no directory for the member
+//!   (`rules::admit`).
 
 use std::sync::Arc;
 
@@ -37,36 +46,42 @@ use crate::life_cycle::rules::Seat;
 use crate::types::NodeId;
 use crate::wire::member_status::{MemberStatus, address_number};
 
-/// The reason for each step towards a list.
+/// The reason that the log line gives for each step towards an agreed list.
 pub(crate) const FOLLOWS_LIST: &str = "a majority of the voters has a new list";
 
-/// The members in force, which are not joint, and the nodes that are connected.
+/// The inputs of reconciliation: the members, and the state of the connected nodes.
 pub(crate) struct Group<'a> {
+    /// The effective members. Invariant: they are not joint when [`Group::next_step`] is called.
     pub(crate) members: &'a Membership,
-    /// The number of the history. After a skipped command it is not that of the members.
+    /// The history id that this node announces. After a skipped command, it differs from the id in
+    /// `members`.
     pub(crate) history: HistoryId,
-    /// The member statuses known so far, including this node's.
+    /// The member statuses of the connected peers. This node's status is included if this node can
+    /// request changes.
     pub(crate) statuses: &'a [(NodeId, Arc<MemberStatus>)],
-    /// Whether a node is connected, and counts.
+    /// Whether a node is this node, or is connected and admitted.
     pub(crate) is_up: &'a dyn Fn(NodeId) -> bool,
     pub(crate) has_caught_up: &'a dyn Fn(NodeId) -> bool,
-    /// Whether a node has been connected for so long that an earlier process with its id, which it
-    /// has displaced, would be back.
+    /// Whether a successor has been connected for long enough. Its connection may have displaced
+    /// another process with the same node id, and that process needs time to reconnect.
     pub(crate) has_waited: &'a dyn Fn(&MemberStatus) -> bool,
 }
 
+/// What the leader has to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
+    /// Nothing is requested.
     None,
-    /// The next step is due when nodes have caught up, or waited.
+    /// The next step is due once nodes have caught up, or once a successor has waited.
     CatchUp,
-    /// A majority has a list in which this line names no node that can be added or moved.
+    /// The agreed list has this line, but the line's node has not connected with that list.
     Absent(Member),
-    /// The next members, and the reason for the log line.
+    /// Change to these members. The text is the reason for the log line.
     Change(Vec<Member>, &'static str),
 }
 
 impl Group<'_> {
+    /// Finds the next step, by the table at the head of this file.
     pub(crate) fn next_step(&self) -> Step {
         assert!(!self.members.joint, "{:?} is joint", self.members);
         if let Some(next) = self.replace_lost() {
@@ -95,11 +110,11 @@ impl Group<'_> {
         found.map(|known| &*known.1)
     }
 
-    /// Whether the member runs with another directory than that of its seat: a new one, or one that
-    /// was replaced.
+    /// Whether the member runs with a directory that its record does not name: a new directory, or
+    /// an old directory that the log has replaced.
     pub(crate) fn has_other_directory(&self, member: &Member) -> bool {
         let is_other = |theirs: &MemberStatus| {
-            // One with a leader is of a group that has begun with the same backup.
+            // A node that has a leader belongs to a second group, which began with the same backup.
             !theirs.has_leader
                 && theirs.history.id == self.history
                 && !member.incarnation.allows(theirs.incarnation)
@@ -107,7 +122,8 @@ impl Group<'_> {
         self.has_lost_directory(member) || self.member_status(member.id).is_some_and(is_other)
     }
 
-    /// Whether the member is back with a new directory.
+    /// Whether the member has returned with a new directory, which has joined this history or waits
+    /// to join.
     fn has_lost_directory(&self, member: &Member) -> bool {
         let Some(theirs) = self.member_status(member.id).filter(|it| it.has_joined) else {
             return false;
@@ -120,8 +136,11 @@ impl Group<'_> {
         is_lost && [HistoryId::NONE, self.history].contains(&theirs.history.id)
     }
 
-    /// The node that takes the member's place. One at another address may be a second machine with
-    /// the same id, by mistake: so that address has to be on the list of another member.
+    /// The member status of the member's successor, if there is one.
+    ///
+    /// A node at another address may be a second machine that got the member's id by mistake. For
+    /// example, C is down, and an operator starts a new machine D with C's id. D replaces C only if
+    /// A or B lists D's address for that id, or if D runs with `rejoin_with_empty_dir`.
     fn successor(&self, member: &Member) -> Option<&MemberStatus> {
         let theirs = self.member_status(member.id)?;
         let others = self.statuses.iter();
@@ -132,7 +151,7 @@ impl Group<'_> {
                 let mut dialed_nodes = other.dialed_with_id(member.id);
                 dialed_nodes.any(|node| node.address == theirs.own_address)
             });
-        // No leader has named the lost directory of this founder.
+        // An initial member may lose its directory before any leader has named that directory.
         let is_founder =
             member.is_returning_voter() || seat_of(self.members, member.id) == Seat::Founder;
         let is_unnamed = is_founder && member.incarnation.is_none() && theirs.has_joined;
@@ -140,12 +159,14 @@ impl Group<'_> {
         (theirs.replaces && is_in_place && is_new).then_some(theirs)
     }
 
-    /// Whether a new directory asks for the place of a member.
+    /// Whether any member has a successor.
     pub(crate) fn has_successor(&self) -> bool {
         let mut members = self.members.members().iter();
         members.any(|member| self.successor(member).is_some())
     }
 
+    /// The members after the next step for each successor that has waited. `None` if there is no
+    /// such step.
     fn replace_lost(&self) -> Option<Vec<Member>> {
         let mut next = self.members.members().to_vec();
         for member in &mut next {
@@ -153,8 +174,9 @@ impl Group<'_> {
                 continue;
             };
             if member.voter {
-                // The old directory is a voter of the joint members, so the new one is named only
-                // afterwards.
+                // The demotion goes through a joint membership, in which the member still votes. If
+                // that entry named the new directory, the empty directory would count there. So a
+                // later step names it.
                 (member.voter, member.learner) = (false, true);
                 member.set_returning_voter(true);
             } else {
@@ -165,12 +187,22 @@ impl Group<'_> {
         (next != self.members.members()).then_some(next)
     }
 
+    /// Whether the node is a voter that has not lost its directory.
     fn is_voter(&self, id: NodeId) -> bool {
         let member = self.members.member(id);
         member.is_some_and(|member| member.voter && !self.has_lost_directory(member))
     }
 
-    /// How many of the voters ask for this list, and how many are enough.
+    /// Returns how many voters support this list, and how many make a majority.
+    ///
+    /// A voter supports a list if the voter is up and has that list. If an administrator made the
+    /// last change, the voter's list also has to be pending, so that stale lists cannot undo the
+    /// administrator's change.
+    ///
+    /// Otherwise an unedited list counts too, so that a partial rollout can be reverted. For
+    /// example, A and B get a list with D and E, and the leader adds D and E. The operator then
+    /// gives A and B the old list again. C's list was never edited, but C supports the old list,
+    /// which makes three of five voters.
     pub(crate) fn support(&self, list: &Membership) -> (usize, usize) {
         let author = self.members.author();
         let follows_lists = author.map_or(self.members.index == 0, |it| it < Author::Administrator);
@@ -183,15 +215,19 @@ impl Group<'_> {
         (count, majority_of(self.members.members()))
     }
 
-    /// The member statuses of the voters whose list asks for a change.
+    /// The member statuses of the voters whose lists are pending.
     fn pending(&self) -> impl Iterator<Item = &MemberStatus> {
         let statuses = self.statuses.iter();
         let asking = statuses.filter(|(id, theirs)| theirs.is_pending && self.is_voter(*id));
         asking.map(|(_, theirs)| &**theirs)
     }
 
-    /// The voter that has to lead instead of `leader` before the `absent` node of the agreed list
+    /// The voter that has to take over from `leader` before the `absent` node of the agreed list
     /// can be added.
+    ///
+    /// A new node dials only the nodes on its list. For example, the list A, C, D replaces the
+    /// leader B by D. D never dials B, so B never sees D, and has to transfer its leadership to A
+    /// or C.
     pub(crate) fn next_leader(&self, leader: NodeId, absent: &Member) -> Option<NodeId> {
         let list = self.agreed_list()?;
         let is_unreached = list.member(leader).is_none() && !(self.is_up)(absent.id);
@@ -208,6 +244,7 @@ impl Group<'_> {
         found.map(|line| line.id)
     }
 
+    /// The list that is pending on at least one voter, and that a majority of the voters supports.
     fn agreed_list(&self) -> Option<&Membership> {
         let mut lists = self.pending().filter_map(|theirs| theirs.list.as_deref());
         lists.find(|list| {
@@ -216,7 +253,8 @@ impl Group<'_> {
         })
     }
 
-    /// Whether the node of a line that differs from the members is there, and agrees.
+    /// Whether the node of this line is connected, and agrees with the line. The node agrees if it
+    /// has the same list, or has no list and runs at the line's address.
     fn is_confirmed(&self, line: &Member, list: &Membership) -> bool {
         let agrees = |theirs: &MemberStatus| match theirs.list.as_deref() {
             Some(own) => own == list,
@@ -261,6 +299,7 @@ impl Group<'_> {
         (next != members).then_some(next)
     }
 
+    /// The next step towards the agreed list.
     fn towards(&self, list: &Membership) -> Step {
         if is_as_listed(self.members, list) {
             return Step::None;
@@ -280,6 +319,9 @@ impl Group<'_> {
             let is_dropped = |one: &Member| list.member(one.id).is_none();
             let removes = self.members.members().iter().any(is_dropped);
             let are_new = absent.iter().all(|line| member(line).is_none());
+            // A removal need not wait for absent new nodes that add no fault tolerance. For
+            // example, the voters A to E get the list A, B, C, F, and F is absent. Three voters
+            // tolerate one failure, as four do, so D and E are removed at once.
             if !(removes && are_new && reserve_of(&lines) == reserve_of(list.members())) {
                 return Step::Absent(line.clone());
             }
@@ -314,14 +356,15 @@ impl Group<'_> {
     }
 }
 
-/// The ids of a set of voters of which no majority is left, and of those among them that are gone.
+/// Finds a set of voters that has no majority left. Returns the ids of that set, and the ids of its
+/// voters that are gone.
 pub(crate) fn lost_quorum(
     members: &[Member],
     is_gone: impl Fn(&Member) -> bool,
 ) -> Option<(Vec<String>, Vec<String>)> {
     let ids = |one: &Member| one.id.to_string();
-    // A leader may have begun a change before it noticed. That needs a majority of the outgoing
-    // voters too.
+    // A leader may have begun a joint change before it noticed the loss. A joint change also needs
+    // a majority of the outgoing voters.
     let roles: [fn(&&Member) -> bool; 2] = [|one| one.outgoing, |one| one.voter];
     roles.into_iter().find_map(|votes| {
         let voters = members.iter().filter(votes);
@@ -335,7 +378,7 @@ fn majority_of(members: &[Member]) -> usize {
     members.iter().filter(|one| one.voter).count() / 2 + 1
 }
 
-/// How many voters may fail; `None` if there is none.
+/// How many of the voters may fail without the loss of the majority; `None` without voters.
 fn reserve_of(members: &[Member]) -> Option<usize> {
     let voters = members.iter().filter(|one| one.voter).count();
     voters.checked_sub(majority_of(members))
@@ -348,7 +391,7 @@ mod tests {
     use super::*;
     use crate::life_cycle::desired::tests::members;
 
-    /// A node that runs with this list.
+    /// The member status of a node that runs with this list.
     fn node(id: u32, list: &str, is_pending: bool) -> (NodeId, Arc<MemberStatus>) {
         let list = members(0, list);
         let address = list.member(NodeId(id)).unwrap().address.clone();
@@ -405,12 +448,12 @@ mod tests {
         group.next_step()
     }
 
-    /// The members after each step, and then why there is no further one.
+    /// The members after each step, followed by the reason why no further step is made.
     fn steps(from: &str, statuses: &[(NodeId, Arc<MemberStatus>)]) -> Vec<String> {
         steps_of(Author::Administrator, from, statuses)
     }
 
-    /// Members with seats, each held by the directory of `node`.
+    /// Members with voter records, each held by the directory that `node` gives that member.
     fn seated(author: Author, text: &str) -> Arc<Membership> {
         let mut all = members(0, text).members().to_vec();
         for member in &mut all {
@@ -495,7 +538,7 @@ mod tests {
         assert_eq!(steps(three, &moved), ["1 2 3@x"]);
     }
 
-    /// Nothing else makes the leader look again when that voter has caught up.
+    /// Only `Step::CatchUp` makes the leader review again when the returning voter has caught up.
     #[test]
     fn a_returning_voter_is_awaited_although_a_list_has_a_wrong_line() {
         let mut current = members(0, "1 2 3").members().to_vec();
@@ -616,7 +659,7 @@ mod tests {
     fn a_lost_directory_is_a_replaced_member() {
         let nodes = [node(1, "1 2 3", false), empty(3, "1 2 3")];
         assert_eq!(steps("1 2 3", &nodes), ["1 2 3?", "1 2 3?", "1 2 3"]);
-        // An administrator has demoted it, or removed it. Its list does not undo that.
+        // An administrator has demoted or removed node 3. The list of node 3 does not undo that.
         let mut demoted = members(0, "1 2 3?").members().to_vec();
         demoted[2].incarnation = Incarnation(3);
         let named = step(

@@ -1,30 +1,35 @@
-//! The rules of a group's life cycle: whose votes count, and when a node stops itself.
+//! The rules of a group's life cycle: whose promises count, and when a node excludes itself.
+//! `mod.rs` defines the terms.
 //!
-//! A *history* is the log of a group since its founding, restore or reset. A *seat* is a voter's
-//! place in the log: its id, its address and the directory that holds it. A founder that was absent
-//! has an *open* seat.
+//! When a peer connects, a node asks three questions:
+//!
+//! 1. Can the two nodes be of one history ([`History::fits`])? If not, they refuse each other.
+//! 2. If they can, is the peer's directory the one that this node expects ([`admit`])?
+//! 3. Does the peer show that this node itself has the wrong directory or history ([`judge`])?
 //!
 //! These functions read no clock and have no state. `admission/` gathers their inputs and carries
-//! out the results. `tests/model` includes this very file, so it uses nothing else of the crate.
-//! `docs/life-cycle-rules.md` has the rules and their reasons.
+//! out the results. `tests/model` includes this file, so it uses nothing else of the crate.
 
 use storage::{HistoryId, Incarnation};
 
-/// Identifies a history.
-///
-/// The low half of the number stands for the ids and roles of the founders. The first leader draws
-/// the high half, and writes it to the log with the seats.
+/// A node's history, as the node announces it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct History {
-    /// 0: the node waits to join a group.
+    /// `NONE` while the node waits to join a group.
     pub(crate) id: HistoryId,
-    /// The node is a founder without commands, and does not know that the seats are committed. Only
-    /// the low half counts.
+    /// A leader may still draw another random half, so only the list half of `id` counts.
+    ///
+    /// Invariant: only an initial member without commands is tentative.
     pub(crate) is_tentative: bool,
 }
 
 impl History {
     /// Whether two nodes may be of one history. Otherwise they exchange no entry, snapshot or vote.
+    ///
+    /// A node that waits to join fits every history. If either node is tentative, only the list
+    /// halves are compared. For example, the first leader A appends an entry with the id X, and
+    /// fails before B and C get it. B is elected, and draws the id Y. When A returns, it is still
+    /// tentative, so X fits Y, and B can replace A's entry.
     pub(crate) fn fits(self, other: Self) -> bool {
         if self.id.is_none() || other.id.is_none() {
             true
@@ -35,31 +40,43 @@ impl History {
         }
     }
 
-    /// Whether a node takes entries from a leader that fits. A tentative leader may be about to
-    /// begin another history, and its entries would replace the commands. One whose log has the
-    /// number that this node's history has `drawn` only lacks the news of its commit.
+    /// Whether a node takes entries from a leader whose history fits. `drawn` is the node's own
+    /// history id, if a leader has drawn it.
+    ///
+    /// A node with commands does not follow a tentative leader, which may be about to begin another
+    /// history. For example, A has commands. B and C lose their disks, bootstrap again with the
+    /// same list, and elect B. B is tentative, so it fits A, but B's entries would replace A's
+    /// commands.
+    ///
+    /// A tentative leader with this node's history id is safe: that leader has not yet learned that
+    /// the id is committed.
     pub(crate) fn may_follow(has_commands: bool, drawn: Option<HistoryId>, leader: Self) -> bool {
         !has_commands || !leader.is_tentative || drawn == Some(leader.id)
     }
 }
 
-/// How another history is related to a node's own.
+/// How another node's history is related to this node's history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Ancestry {
+    /// The histories have no known common past.
     #[default]
     None,
-    /// The two differ only in the commands that they skip.
+    /// The histories differ at most in the commands that an operator has skipped.
     Same,
-    /// The other was reset from this one, once or several times.
+    /// The other history was reset from this history, once or several times.
     Descendant,
+    /// This history was reset from the other history, once or several times.
     Ancestor,
-    /// Both were reset from one history.
+    /// Both histories were reset from a common third history.
     Sibling,
 }
 
 impl Ancestry {
-    /// Compares two *lineages*: a history's number without skipped commands, and then those of its
-    /// ancestors.
+    /// Compares two *lineages*. A lineage is a node's history id without skipped commands, followed
+    /// by the histories from which it was reset, the parent first.
+    ///
+    /// For example, A, B and C have the history 1. A reset on A gives the lineage `[2, 1]`, and a
+    /// reset on B gives `[3, 1]`. For C, both are descendants. For A, B is a sibling.
     pub(crate) fn of(own: &[HistoryId], other: &[HistoryId]) -> Self {
         match (own, other) {
             ([ours, ..], [theirs, ..]) if ours == theirs => Self::Same,
@@ -71,21 +88,25 @@ impl Ancestry {
     }
 }
 
-/// A node's seat: the log's record of the node's directory.
+/// What a log records about the directory of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Seat {
-    /// The node is no member, or a learner whose directory is not named.
+    /// The node is no member, or is a learner whose directory the log does not name.
     None,
-    /// The node is a founding voter, and the log has no seats yet.
+    /// The node is an initial voter, and the log has no voter records yet.
     Founder,
-    /// The node is a founding voter, and was absent when the seats were written.
+    /// The node is an initial voter, and was absent when the voter records were written.
     Open,
-    /// The directory with this incarnation holds it.
+    /// The directory with this incarnation holds the record.
     Held(Incarnation),
 }
 
 impl Seat {
-    /// Whether the member is the node with this directory. Only such a node campaigns.
+    /// Whether the log means this directory when it has the node's id as a member. A node campaigns
+    /// only if its log means its own directory.
+    ///
+    /// For example, C loses its disk, is added again, and fetches the log from the start. The early
+    /// entries have C as a voter, but they mean C's lost directory, so C must not campaign by them.
     pub(crate) fn is_of(self, incarnation: Incarnation, has_joined: bool) -> bool {
         match self {
             Self::None => true,
@@ -95,8 +116,12 @@ impl Seat {
         }
     }
 
-    /// Whether the votes and acknowledgements of an admitted peer count. A directory takes an open
-    /// seat by an entry, not by connecting.
+    /// Whether the promises of an admitted peer count. They do not while the peer's record is open:
+    /// a directory takes an open record by a log entry, not by connecting.
+    ///
+    /// For example, A and B bootstrap without C. Later, two machines start with C's id, and one
+    /// connects to A and the other to B. If connecting were enough, A and B could each win the same
+    /// term with a vote of "C".
     pub(crate) fn counts(self) -> bool {
         self != Self::Open
     }
@@ -107,9 +132,9 @@ impl Seat {
 pub(crate) struct Directory {
     pub(crate) incarnation: Incarnation,
     pub(crate) history: History,
-    /// The peer's operator has declared its earlier directory lost.
+    /// The peer's operator has declared the peer's earlier directory lost.
     pub(crate) replaces: bool,
-    /// The peer did not found its group.
+    /// The peer is not an initial member: it has joined its group, or waits to join.
     pub(crate) has_joined: bool,
     pub(crate) place: Place,
 }
@@ -136,17 +161,18 @@ impl Place {
     }
 }
 
-/// The facts that a node knows when a peer with a fitting history connects.
+/// What this node knows about a peer that connects with a fitting history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
+    /// The peer's record in this node's effective members.
     pub(crate) seat: Seat,
-    /// The directory with which the peer has connected before; 0 if it has not.
+    /// The directory with which the peer was last admitted; `NONE` if it never was.
     pub(crate) met: Incarnation,
-    /// The node has members. One that waits to join has none.
+    /// This node knows members of its group. A node that waits to join knows none.
     pub(crate) has_members: bool,
-    /// The group began with a backup, and has the members of then.
+    /// The group began with a backup, and still has its initial members.
     pub(crate) is_restored: bool,
-    /// The node and the peer are the only voters.
+    /// This node and the peer are the only two voters.
     pub(crate) is_pair: bool,
     /// The address of the seat, if a leader has seen its holder announce that very one; or that of
     /// a learner without a seat.
@@ -156,21 +182,43 @@ pub(crate) struct Known {
     pub(crate) is_moving: bool,
 }
 
+/// How a node treats a peer whose history fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// The peer is heard, and counts as far as its seat does ([`Seat::counts`]).
+    /// The node hears the peer, and counts the peer's promises unless the peer's record is open
+    /// ([`Seat::counts`]).
     Admitted,
-    /// The peer is heard, and its votes and acknowledgements are dropped. It may lead by entries
-    /// that this node lacks.
+    /// The node hears the peer, but drops the peer's promises. The peer may be the leader, by a
+    /// membership entry that this node lacks.
+    ///
+    /// For example, C loses its disk while A is down. The others add C's new directory, and later
+    /// elect C. When A returns, its log still names C's lost directory. If A refused C, A would
+    /// never get the entry that names the new directory.
     Heard,
-    /// The holder's directory runs at another address. It is heard like that, but gets no vote if
-    /// it [has moved](Place::has_moved).
+    /// The peer runs at another address than the log records. The node hears the peer, but ignores
+    /// the peer's votes and acknowledgements. The node grants the peer no vote if the peer's
+    /// [address has changed](Place::has_moved).
     Elsewhere,
-    /// The node expects the directory `known`.
+    /// The node takes no message of the peer, because it expects the directory `known`. That is
+    /// `NONE` if the node expects an initial member, whichever directory that member has.
     Refused { known: Incarnation },
 }
 
-/// Decides about a peer whose history fits.
+/// Decides whether this node hears and counts a peer whose history fits.
+///
+/// | the peer's record | admitted is |
+/// |---|---|
+/// | held | the holder, or the holder's replacement in a group of two voters |
+/// | open | any directory; its promises do not count yet |
+/// | initial voter, no records yet | a directory that has not joined, if it is the first one or the same as before, or declares the earlier one lost; a joined directory only in a restored group |
+/// | none | a directory that has joined, is the first one or the same as before, or declares the earlier one lost |
+///
+/// Any other peer is refused, with two exceptions: a leader has added the peer, or this node knows
+/// no members. This node's log may be behind in both cases, so the peer is
+/// [heard](Admission::Heard).
+///
+/// For example, the log names C's directory, and C restarts with an empty one. A and B refuse C,
+/// because C has forgotten its votes and the entries that it acknowledged.
 pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     let is_as_met = known.met.allows(peer.incarnation);
     let (is_admitted, expected) = match known.seat {
@@ -179,10 +227,12 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
             holder == peer.incarnation || replaces_partner(known, peer),
             holder,
         ),
-        // Empty directories elect a restored node, but never one of themselves.
+        // In a restored group, a voter without the backup may vote for a restored node
+        // (`is_empty_voter`). It cannot be elected itself (`Seat::is_of`).
         Seat::Founder if peer.has_joined => (known.is_restored, Incarnation::NONE),
         Seat::Founder | Seat::None => (is_as_met || peer.has_joined || peer.replaces, known.met),
     };
+    // A joined peer gets its history id only when a member treats it as a member.
     let was_added = peer.has_joined && peer.history.id.is_some();
     if !is_admitted && !was_added && known.has_members {
         Admission::Refused { known: expected }
@@ -195,8 +245,11 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     }
 }
 
-/// Whether the peer is a new directory in place of the lost one of a pair. Each quorum of a pair
-/// includes this node, so the peer's lost promises protected nothing.
+/// Whether the peer is a new directory that replaces the lost directory of one of two voters.
+///
+/// That is safe at once. If A and B are the only voters, each quorum includes A. So A has every
+/// committed entry and knows every elected term, and the promises that B has forgotten protect
+/// nothing.
 fn replaces_partner(known: &Known, peer: &Directory) -> bool {
     let is_new = known.seat != Seat::Held(peer.incarnation);
     known.is_pair && is_new && peer.has_joined && peer.replaces
@@ -224,111 +277,148 @@ fn is_in_place(known: &Known, peer: &Directory) -> bool {
 }
 
 /// Whether a peer is an *empty voter*: a voter of a restored group that has started without the
-/// backup. It may replace a directory that has acknowledged commands. So until the log has seats,
-/// its vote counts only if all voters grant theirs, and a leader has to be elected again when a new
-/// one connects.
+/// backup. Until the log has voter records, the vote of an empty voter counts only if all voters
+/// grant theirs. A leader also has to be elected again when a new empty voter connects.
+///
+/// The reason is that the empty directory may replace one that has acknowledged commands. For
+/// example, A was restored and has never run. B and C were restored and have committed commands,
+/// and then B has lost its disk. If B's vote were enough to elect A, A would overwrite C's log.
+/// With C's vote required, A loses, because C has the longer log.
 pub(crate) fn is_empty_voter(is_restored: bool, has_joined: bool) -> bool {
     is_restored && has_joined
 }
 
-/// Whether the first seats name the empty voters. `others`: the voters that the leader has met
-/// with another directory, itself included.
+/// Whether the first voter records of a restored group name the directories of the empty voters.
+/// `others` is the number of voters that the leader has met with a restored directory, itself
+/// included.
 ///
-/// If these are a majority, they commit the seats alone. Otherwise some of them could miss the
-/// seats, and elect a restored directory whose id a second machine has taken.
+/// If the restored voters are a majority, they commit the records alone, and the records of the
+/// empty voters stay open. For example, A and B are restored, and an empty machine runs as C. If
+/// the entry named that machine, A could commit the entry with it. B could miss the entry, and
+/// elect a restored C that starts later. The group would then have two leaders.
+///
+/// If only A is restored, the entry has to name B and C, or no majority could commit it.
 pub(crate) fn names_empty_voters(others: usize, voters: usize) -> bool {
     2 * others <= voters
 }
 
-/// The role that a node's log or list gives another node. From `Listed` on, both the id and the
-/// address are the other node's.
+/// How a node's log or list names another node, in rising order of commitment. From `Listed` on,
+/// both the id and the address match the other node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Relation {
-    /// Neither the node's log nor its list has the other's id.
+    /// Neither the log nor the list has the other node's id.
     #[default]
     Unknown,
-    /// The node's log or list has the other's id with another address.
+    /// The log or the list has the other node's id, but with another address.
     Elsewhere,
-    /// Only the node's list has the other.
+    /// Only the list has the other node.
     Listed,
-    /// The node's log has the other as a member without a seat.
+    /// The log has the other node as a member without a voter record.
     Member,
-    /// The node's log has a seat for the other, held by some directory.
+    /// The log has a voter record for the other node, and some directory holds that record.
     Seat,
-    /// The node's log has an open seat for the other.
+    /// The log has an open voter record for the other node.
     OpenSeat,
 }
 
-/// One of two nodes that meet.
+/// The state of one of the two nodes in a [`Meeting`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Side {
     pub(crate) history: History,
-    /// How the node's log or list names the other node.
+    /// How this side's log or list names the opposite side.
     pub(crate) relation: Relation,
-    /// The node's cluster has a name.
+    /// This side's cluster has a name.
     pub(crate) is_named: bool,
-    /// The node's log is not empty. For the other node: the entries are a leader's or a backup's,
-    /// and it is not stopped.
+    /// For [`Meeting::own`]: the log is not empty. For [`Meeting::other`]: the log has entries of a
+    /// leader or of a backup, and the node is not excluded.
     pub(crate) has_entries: bool,
-    /// A client has written to the node's history.
+    /// This side's log has a client's command or a snapshot.
     pub(crate) is_written: bool,
-    /// The node's log has seats.
+    /// This side's log has voter records.
     pub(crate) is_seated: bool,
-    /// The node leads, or is connected to its leader.
+    /// This side leads, or is connected to its leader.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
 }
 
-/// Two nodes meet, as one of them sees it.
+/// A *meeting*: what this node knows about itself and about another node whose member status it has
+/// received. The two nodes may refuse each other.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Meeting {
     pub(crate) own: Side,
     pub(crate) other: Side,
+    /// Both nodes have the same cluster id.
     pub(crate) is_same_cluster: bool,
     pub(crate) ancestry: Ancestry,
-    /// This node's log names its own directory.
+    /// This node's log names this node's own directory.
     pub(crate) has_seat: bool,
+    /// This node is the only voter in its own log.
     pub(crate) is_only_voter: bool,
-    /// This node has dialed the other.
+    /// This node is known to have dialed the other node.
     pub(crate) was_dialed: bool,
-    /// This node's log names the other's directory.
+    /// This node's log names the other node's directory.
     pub(crate) is_holder: bool,
-    /// The other node refuses this node's directory, with which this node has founded or restored
-    /// its group.
+    /// The other node refuses this node's directory, and this node is an initial member.
     pub(crate) is_refused: bool,
-    /// This node's group began with a backup. That matters only if the other node is at an open
-    /// seat.
+    /// This node's group began with a backup. That matters only if the other node has the id and
+    /// address of an open record.
     pub(crate) is_restored: bool,
-    /// With an empty log, this node asks for the seat of its lost directory.
+    /// If this node's log is empty, the node asks for the voter record of its lost directory.
     pub(crate) replaces: bool,
 }
 
+/// The decision that a meeting forces on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// This node has no entries. It founds nothing, and waits until a leader adds it.
+    /// This node has no entries. It gives up the bootstrap, and waits until a leader adds it.
     Wait,
-    /// This node stops. Its data stay as they are.
+    /// This node excludes itself. Its data stay as they are.
     Stop(Cause),
 }
 
-/// Why a node stops.
+/// Why a node excludes itself. Each example is from the view of A.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Cause {
-    /// Another directory has the node's place in its own history.
+    /// The node's own history knows the node by another directory. For example, A starts without
+    /// its volume and bootstraps again, and B, which remembers A's real directory, refuses A.
     Replaced,
-    /// No client has written to the node's history, which shares a seat with a written one.
+    /// The node leads an unwritten history. A node of a written history has a voter record in this
+    /// node's log, or has this node as a member. The unwritten history yields, because it has
+    /// nothing to lose. For example, A and B start without their volumes, bootstrap again, and
+    /// elect A. Then C connects with the real data.
     Unwritten,
-    /// A node of another, written history is where its group has an open seat.
+    /// The node leads a written history, but a node of another written history has the id and
+    /// address of an open record. For example, a client writes to A and B of the previous example
+    /// before C connects. C's record is open in A's log, and C already has data, so the bootstrap
+    /// was probably a mistake.
     FoundedOver,
-    /// The node is the only voter, and another history has its seat, or was reset from the same
-    /// one.
+    /// The node is the only voter, and has a rival. Either the leader of another history has a
+    /// voter record for this node, or this node's log or list has a node that was reset from the
+    /// same history. For example, A is wiped and started with a list of only itself, while the
+    /// leader B still has A as a voter.
     SeatTaken,
-    /// An operator has reset the members on another member's directory, at that member's address.
+    /// An operator has reset the members on another node, whose directory holds a voter record in
+    /// this node's log and still runs at that record's address. For example, A and B are cut off,
+    /// and the operator resets the members on C. When A meets C again, A excludes itself, whether
+    /// or not it leads.
     Reset,
 }
 
-/// Returns the verdict of a meeting for this node alone. `None`: it goes on, and refuses a node
-/// that does not fit.
+/// Decides what a meeting means for this node. `None`: the node goes on, and merely refuses the
+/// other node if their histories do not fit.
+///
+/// A node decides only about itself, because neither node can know which history is right. If the
+/// histories do not fit, or the clusters differ, these rules apply in order:
+///
+/// 1. A node without entries, or an excluded node, forces no decision on this node.
+/// 2. An empty node gives up the bootstrap if it lists the other node, or if the other node has it
+///    as a member. For example, A starts empty with the list A, B, C, and finds that B already has
+///    a history. A waits to join instead of beginning a second group.
+/// 3. A node excludes itself if the members were reset on the other node ([`Cause::Reset`]).
+/// 4. Otherwise only a leader excludes itself, and only if its group is not established (see
+///    [`Cause`]). A written history never yields to an unwritten history. No node yields to a
+///    cluster with another name, to the history from which it was reset, or to a history that
+///    differs only in skipped commands.
 pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     if meeting.is_same_cluster && own.history.fits(other.history) {
@@ -339,10 +429,10 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     }
     if !own.has_entries {
         let is_meant = match other.relation {
-            // It has dialed the wrong machine, unless this node has dialed it.
+            // The other node has dialed the wrong machine, unless this node was the dialer.
             Relation::Elsewhere => meeting.was_dialed,
             // A host also dials former peers, such as a node whose list had a wrong line. Within a
-            // cluster the dialer is not known.
+            // cluster, the dialer is not known.
             Relation::Unknown => meeting.was_dialed || meeting.is_same_cluster,
             _ => true,
         };
@@ -358,7 +448,8 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         return Some(Verdict::Stop(Cause::Reset));
     }
     let have_other_names = !meeting.is_same_cluster && own.is_named && other.is_named;
-    // Only a leader knows that its group is not settled: the log of any other node may be behind.
+    // Only a leader knows that its group is not established, because a follower's log may be
+    // behind. For example, the follower A may lack the entry that has filled C's open record.
     if !own.leads
         || have_other_names
         || matches!(meeting.ancestry, Ancestry::Same | Ancestry::Ancestor)
@@ -366,7 +457,8 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         return None;
     }
     let shares_seat = own.relation >= Relation::Seat || other.relation >= Relation::Member;
-    // A restore is no accident, so a leftover of the old group that cannot serve does not stop it.
+    // A restore is deliberate. So a leftover node of the old group does not stop the restored
+    // group, unless that node has a leader and can therefore serve clients.
     let is_founded_over =
         own.relation == Relation::OpenSeat && (other.has_leader || !meeting.is_restored);
     let is_rival = other.leads && other.relation == Relation::Seat
@@ -381,19 +473,27 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     Some(Verdict::Stop(cause))
 }
 
-/// The other node is of this node's history, and expects another directory. Where there are seats,
-/// the refusal is enough.
+/// Decides what it means that a node with a fitting history expects another directory of this node.
+///
+/// - An empty node waits to join if it asks for the record of its lost directory. Otherwise it
+///   excludes itself, provided that its log or list has the id of the refusing node.
+/// - A node with entries but no voter records excludes itself if the two nodes name each other as
+///   one group. Without records, the refusal is the only sign that this node has lost a directory.
+/// - A node with voter records merely stays refused: the records keep it out of quorums. The
+///   exception is an only voter, which needs no quorum. It excludes itself if the refusing node
+///   leads, and has a record for it.
 fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
     let is_outranked = match (own.has_entries, own.is_seated) {
         (false, _) if meeting.replaces => return Some(Verdict::Wait),
         (false, _) => own.relation != Relation::Unknown,
-        // Two clusters of an earlier release with one name and the same ids have the same number. A
-        // wrong address stops neither.
+        // Two clusters of a release without voter records have the same history id if they have the
+        // same name and node ids. A wrong address that connects them must stop neither cluster.
         (true, false) => {
             let is_same_group = own.relation.max(other.relation) >= Relation::Member
                 || own.relation.min(other.relation) >= Relation::Listed;
-            // A member that catches up expects the earlier directories of a member.
+            // A peer that is still catching up may expect an earlier directory of this node. So its
+            // refusal does not count if this node has a leader, and names the peer's directory.
             is_same_group
                 && own.relation != Relation::Unknown
                 && !(own.has_leader && meeting.is_holder)
@@ -407,7 +507,7 @@ fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
 mod tests {
     use super::*;
 
-    /// The leader of a group with seats, to which a client has written.
+    /// The leader of a written history with voter records.
     fn serving(number: u64, relation: Relation) -> Side {
         Side {
             history: History {
@@ -424,7 +524,7 @@ mod tests {
         }
     }
 
-    /// Two such groups. Each argument says how one has the other's node.
+    /// A meeting of two such leaders. Each argument says how one leader names the other.
     fn meeting(own: Relation, other: Relation) -> Meeting {
         Meeting {
             own: serving(1 << 32, own),

@@ -1,4 +1,13 @@
-//! The questions that the stage asks admission about each frame of a peer.
+//! Applies the decisions of admission to each frame that a peer sends.
+//!
+//! | the peer is | this node takes |
+//! |---|---|
+//! | up | all frames |
+//! | only heard | all frames except promises |
+//! | refused, or admitted but not yet stored | no frame |
+//!
+//! A node that waits to join takes no frame at all. The consensus stage drops the promises of
+//! voters with open records.
 
 use crate::config::group::drawn_history;
 use crate::life_cycle::admission::Admission;
@@ -7,14 +16,17 @@ use crate::types::NodeId;
 use crate::wire;
 
 impl Admission {
-    /// Whether the peer is connected, and its promises count.
+    /// Whether the peer is connected and admitted, and its incarnation is on disk.
     #[inline]
     pub(crate) fn is_up(&self, peer: NodeId) -> bool {
         self.peers.is_up(peer)
     }
 
-    /// Decides whether the stage takes a frame. A node that waits to join takes none, and begins to
-    /// join the group of a peer that treats it as a member.
+    /// Decides whether the network stage takes a frame.
+    ///
+    /// A node that waits to join begins to join the history of the first peer that treats it as a
+    /// member. For example, the leader A adds the empty node D, and sends D an append. D drops that
+    /// frame, and stores A's history id. D takes A's frames once the id is on disk.
     #[inline]
     pub(crate) fn admit_frame(&mut self, peer: NodeId, kind: u8, head: &[u8]) -> bool {
         let counts = self.peers.is_up(peer);
@@ -22,8 +34,8 @@ impl Admission {
             return false;
         }
         if self.peers.history.id.is_none() {
-            // The frame is dropped until the joined group is on disk. Digests and the time go to
-            // any peer, but all other frames go only to a member.
+            // Any peer may get a digest or a question for the time. Every other frame shows that
+            // the sender has this node as a member.
             if !matches!(
                 kind,
                 wire::digest::DIGEST | wire::digest::OUTPUTS | wire::time::TIME
@@ -38,22 +50,23 @@ impl Admission {
         counts || !is_promise(kind, head)
     }
 
-    /// Whether the histories let this node take appends and heartbeats of this leader.
+    /// Whether this node may take the appends and heartbeats of this leader
+    /// ([`History::may_follow`]).
     #[inline]
     pub(crate) fn may_follow(&self, leader: NodeId) -> bool {
         let theirs = self.peers.directory(leader).history;
         if !theirs.is_tentative {
             return true;
         }
-        // A node that has joined keeps its history's number, so joining binds the node as commands
-        // do.
+        // A node that has joined keeps its history id for good. So it must refuse a tentative
+        // leader of another history, as a node with commands does.
         let joined = self.own.has_joined.then_some(self.peers.history.id);
         let is_bound = self.shared.life_cycle.flags().has_commands || joined.is_some();
         let drawn = joined.or_else(|| drawn_history(&self.shared.report.members.get()));
         History::may_follow(is_bound, drawn, theirs)
     }
 
-    /// Whether a leader may still draw another number for this node's history.
+    /// Whether a leader may still draw another id for this node's history.
     #[inline]
     pub(crate) fn is_tentative(&self) -> bool {
         self.peers.history.is_tentative
@@ -69,8 +82,9 @@ impl Admission {
     }
 }
 
-/// Whether the frame counts towards a quorum. A digest is heard from any directory: a node that has
-/// diverged may have other members.
+/// Whether the frame can count towards a quorum. A digest is no promise, so a node takes digests
+/// from every peer that it hears. That matters because a node that has diverged may have other
+/// members.
 fn is_promise(kind: u8, head: &[u8]) -> bool {
     match wire::decode(kind, head) {
         Ok(wire::Frame::Message { message, .. }) => message.is_promise(),

@@ -1,5 +1,5 @@
-//! What admission exchanges with the stage that runs it. Admission imports nothing else of the
-//! network stage.
+//! The types that admission exchanges with the network stage, which runs it. Admission imports
+//! nothing else of that stage.
 
 use crate::flow::links::rings::PeerEvent;
 use crate::flow::links::writers::NetworkWriter;
@@ -8,10 +8,10 @@ use crate::types::NodeId;
 use crate::wire::level::Level;
 use crate::wire::presence::GroupRefusal;
 
-/// An event for one group.
+/// An event of a connection that concerns one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GroupEvent {
-    /// The peer has the group open: frames may pass until `Down`.
+    /// The peer has announced the group with a fitting history. Frames may pass until `Down`.
     Up {
         peer: NodeId,
         directory: Directory,
@@ -20,7 +20,7 @@ pub(crate) enum GroupEvent {
         /// The version of the commands that the peer has announced.
         command_version: u16,
     },
-    /// The tentative history of a peer that is up has got another number, or is settled.
+    /// The tentative history of a connected peer has got another id, or has become final.
     Amended {
         peer: NodeId,
         history: History,
@@ -32,12 +32,14 @@ pub(crate) enum GroupEvent {
     Withdrawn {
         peer: NodeId,
     },
-    /// One side refuses the other's member. Reported again after each new connection or opening.
+    /// One of the two nodes refuses the other's member of the group. The event is repeated after
+    /// each new connection, and each time that the group is opened.
     Refused {
         peer: NodeId,
         by_peer: bool,
         refusal: GroupRefusal,
-        /// One side is a new founder, and the other is not: as when a group grows.
+        /// Exactly one of the two nodes is tentative. Such a refusal is normal when an empty node
+        /// is started to join a group.
         is_routine: bool,
     },
 }
@@ -51,7 +53,8 @@ pub(crate) struct StatusSender {
     pub(crate) was_dialed: bool,
 }
 
-/// The parts of an announcement whose change makes the peers admit this node again.
+/// The parts of this node's announcement on which its admission depends. When one of them changes,
+/// the peers have to admit this node again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: u64,
@@ -61,7 +64,7 @@ pub(crate) struct Identity {
     pub(crate) place: Place,
 }
 
-/// The means by which admission makes its decisions known to the other stages.
+/// The means by which admission reports its decisions to the other stages.
 pub(crate) struct Tools<'a> {
     pub(crate) writer: &'a NetworkWriter,
     /// Passes an event about a node to the consensus stage, in order with that node's messages.
@@ -76,14 +79,15 @@ impl Tools<'_> {
 
 /// The connections, as far as admission uses them.
 pub(crate) trait StatusLink {
-    /// Sends the group's member status. Nothing repeats it on a connection, so it waits if the lane
-    /// is full.
+    /// Sends the group's member status. A status is sent only once on a connection, so it waits
+    /// instead of being dropped if the lane is full.
     fn send_member_status(&mut self, to: NodeId, group: u32, head: &[u8]);
-    /// The group, which is the only one of its host, belongs to this cluster, and shows nodes of
-    /// others this note. Nothing to do for a link within one cluster.
+    /// Sets the cluster id of a host that has only this group, and the note that the host shows to
+    /// nodes of other clusters. A link within one cluster does nothing.
     fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}
-    /// The process that is connected as this peer is refused, so it keeps no earlier one with its
-    /// id out. Nothing to do for a link with one process for each id.
+    /// Reports that the process which is connected as this peer is refused. That process must not
+    /// keep out an earlier process with the same node id, which may have the right directory. A
+    /// link with one process for each id does nothing.
     fn contest(&mut self, _peer: NodeId) {}
     /// Whether the process that is connected as this peer is at the member's address, so that one
     /// from elsewhere does not displace it.

@@ -1,7 +1,16 @@
-//! Admission: decides which peers this node hears (`peers.rs`), sends this node's member status to
-//! the peers (`statuses.rs`), and judges whether this node may take part in the group
-//! (`verdicts.rs`). `frames.rs` applies the decisions to each frame, and `interface.rs` has the
-//! types that the stage passes in. This file takes the events of the connections and the log.
+//! Admission: the part of the life cycle that runs on the network stage. It decides which peers the
+//! consensus stage hears, and whether this node may take part in the group.
+//!
+//! This file takes the events of the connections and of the log, and passes them to the other
+//! files:
+//!
+//! | file | task |
+//! |---|---|
+//! | `peers.rs` | decides which peers are heard, and stores their incarnations |
+//! | `frames.rs` | applies these decisions to each frame |
+//! | `verdicts.rs` | decides whether this node gives up the bootstrap or excludes itself |
+//! | `statuses.rs` | sends this node's member status to the peers |
+//! | `interface.rs` | defines the types that the network stage passes in |
 
 mod frames;
 pub(crate) mod interface;
@@ -36,21 +45,26 @@ use crate::wire::level::Level;
 use crate::wire::member_status::MemberStatus;
 use crate::wire::presence::{GroupRefusal, later_generation};
 
-/// A refusal for the wrong cluster is logged as a warning after this many repetitions. A new node
-/// without a cluster name is refused at first.
+/// A refusal for the wrong cluster is logged as a warning only after this many repetitions. A few
+/// such refusals are normal: a new node without a cluster name is refused until it has taken the id
+/// of the cluster that it joins.
 const ROUTINE_REFUSALS: u8 = 4;
 
+/// The admission state of one group.
 pub(crate) struct Admission {
     shared: Arc<Shared>,
     own: Own,
     generation: u16,
     peers: Peers,
     statuses: StatusExchange,
-    /// This node is about to wait to join: it takes no further verdict.
+    /// Set from the decision to give up the bootstrap until that decision is on disk. Meanwhile the
+    /// node makes no further decision about itself. If the log turns out not to be empty, the node
+    /// is excluded instead, and the field stays set.
     outranked: Option<Box<Outranked>>,
-    /// The value of `StatusExchange::undecided_until_us` that the consensus stage was last told.
+    /// The last value of `StatusExchange::undecided_until_us` that was reported to the consensus
+    /// stage.
     undecided_until_us: u64,
-    /// Refused peers that have not been told yet.
+    /// The peers that this node has refused, and has not told yet.
     refused: Vec<(NodeId, GroupRefusal)>,
 }
 
@@ -80,12 +94,13 @@ impl Admission {
         }
     }
 
+    /// Whether a turn of the network stage would find something to do here.
     pub(crate) fn has_work(&self) -> bool {
         self.has_recorded() || self.is_settling() || self.has_status_to_tell()
     }
 }
 
-/// The peers.
+/// Events of the peers.
 impl Admission {
     pub(crate) fn on_group_event(&mut self, tools: &mut Tools<'_>, event: GroupEvent) {
         match event {
@@ -117,6 +132,7 @@ impl Admission {
         self.report_undecided(tools);
     }
 
+    /// A peer with a fitting history has announced the group.
     fn on_up(
         &mut self,
         tools: &mut Tools<'_>,
@@ -134,8 +150,8 @@ impl Admission {
         if said.is_some_and(|said| said.incarnation != incarnation) {
             self.set_member_status(tools, peer, None);
         }
-        // Otherwise this node is about to announce another group, and would remember a peer of its
-        // former group.
+        // A node that gives up the bootstrap must not remember a peer of its former group. It will
+        // announce the group again, and the peers are admitted then.
         if !self.peers.is_giving_up() {
             self.admit(tools, peer, directory);
         }
@@ -144,6 +160,8 @@ impl Admission {
         self.shared.network.levels.retain(tools.writer, keeps);
     }
 
+    /// One of the two nodes refuses the other's member of the group. `by_peer`: the peer refuses
+    /// this node.
     fn on_refusal(
         &mut self,
         tools: &mut Tools<'_>,
@@ -156,7 +174,8 @@ impl Admission {
         let mut reason = refusal.to_string();
         if let GroupRefusal::Incarnation { ours, theirs } = refusal {
             reason = self.directory_advice(peer, by_peer, &refusal);
-            // Two empty members of a restored group meet before their leader has added them.
+            // Two empty voters of a restored group refuse each other until their leader has added
+            // them. That is normal.
             let life_cycle = &self.shared.life_cycle;
 
             is_routine |= !life_cycle.flags().has_history
@@ -179,7 +198,7 @@ impl Admission {
             && !by_peer
             && self.shared.report.members.get().member(peer).is_some()
         {
-            // For `Status::lowest_format_level`.
+            // Record the level of the refused member, for `Status::lowest_format_level`.
             self.shared
                 .network
                 .levels
@@ -193,11 +212,12 @@ impl Admission {
         self.judge_again(tools);
     }
 
-    /// What to do about a refused directory: this node's (`by_peer`), or the peer's.
+    /// The advice for a refused directory: this node's directory if `by_peer`, and otherwise the
+    /// peer's.
     fn directory_advice(&self, peer: NodeId, by_peer: bool, refusal: &GroupRefusal) -> String {
         let is_empty_and_asks = |status: &MemberStatus| status.replaces && !status.has_history;
         let asks_for_seat = if by_peer {
-            // Giving up founding clears the flag, and the node goes on asking.
+            // Giving up the bootstrap clears the flag, but the node still asks for its record.
             self.shared.life_cycle.flags().replaces
                 || is_empty_and_asks(&self.statuses.current(self.own.has_joined, &self.peers))
         } else {
@@ -211,7 +231,7 @@ impl Admission {
         }
     }
 
-    /// One process refuses the other's connection.
+    /// One of the two processes refuses the other's connection, for all groups.
     pub(crate) fn on_host_refusal(
         &mut self,
         tools: &mut Tools<'_>,
@@ -240,6 +260,7 @@ impl Admission {
         );
     }
 
+    /// The peer's host has connected, and has not announced the group yet.
     pub(crate) fn on_connected(&mut self, tools: &mut Tools<'_>, peer: NodeId) {
         if self.statuses.has_own_host {
             self.statuses.meet(peer, ContactState::Undecided);
@@ -247,7 +268,8 @@ impl Admission {
         }
     }
 
-    /// A peer has gone. No `Down` reports the departure of a refused peer.
+    /// Forgets the refusal of a peer that has gone. No `Down` event reports that a refused peer has
+    /// gone.
     fn end_refusal(&mut self, peer: NodeId) {
         self.shared.report.refusals.clear_connection(peer);
         if !self.peers.is_up(peer) {
@@ -265,16 +287,16 @@ impl Admission {
         self.judge_again(tools);
     }
 
-    /// Reports a misdial, unless this node has no entries and so no history that another history
-    /// could meet.
+    /// Reports that a process has dialed this node by mistake. A node without entries reports
+    /// nothing, because it has no history that could conflict with the dialer's.
     pub(crate) fn on_misdial(&self, id: NodeId, refusal: Refusal) {
         if self.has_entries() {
             self.report_non_peer(id, refusal);
         }
     }
 
-    /// Shows in the status that a process which is not a peer keeps dialing. The connections have
-    /// already logged the refusal.
+    /// Shows in the status that a process which is not a peer keeps dialing this node. The
+    /// connections have already logged the refusal.
     pub(crate) fn report_non_peer(&self, id: NodeId, refusal: Refusal) {
         let status = refusal_status(id, false, refusal.to_string());
         let now_us = self.shared.clock.now_us();
@@ -283,8 +305,8 @@ impl Admission {
         refusals.note(now_us, status, Lifetime::NonPeer { until_us }, None);
     }
 
-    /// Records that one side refuses the other. Logs one warning when the refusal has been repeated
-    /// `warn_after` times.
+    /// Records that one of the two nodes refuses the other. Logs one warning when the refusal has
+    /// been repeated `warn_after` times, and no warning if that is `None`.
     fn report_refusal(
         &self,
         peer: NodeId,
@@ -298,7 +320,7 @@ impl Admission {
         let refusals = &self.shared.report.refusals;
         let warns = refusals.note(now_us, status, lifetime, warn_after);
         let ((node, group), nodes) = (self.shared.ids(), self.statuses.dialed.nodes());
-        // A wrong line of the list may be the cause.
+        // The log line has the address, because a wrong line of the list may be the cause.
         let addr = nodes.member(peer).map(|member| member.address.as_str());
         match (warns, by_peer) {
             (true, true) => {
@@ -324,21 +346,22 @@ impl Admission {
         }
     }
 
-    /// Clears the refusals of nodes that have left, since no connection of those nodes will clear
-    /// them.
+    /// Clears the refusals of nodes that have left the group. Such nodes do not connect again, so
+    /// nothing else would clear their refusals.
     fn clear_former_refusals(&self) {
         let has_left = |peer| !self.statuses.is_known(peer);
         self.shared.report.refusals.clear_former(has_left);
     }
 
-    /// Returns the members in force, and tells `peers` which of them have an uncommitted move.
+    /// Returns the effective members, and tells `peers` which members have an uncommitted move.
     fn members_for_peers(&mut self) -> Arc<Membership> {
         let in_force = self.shared.report.members.read();
         self.peers.moving.clone_from(&in_force.moving);
         in_force.members.clone()
     }
 
-    /// Decides whether a peer that has connected is heard.
+    /// Decides whether a peer that has connected is heard, and reports the result to the consensus
+    /// stage or to the peer.
     fn admit(&mut self, tools: &mut Tools<'_>, peer: NodeId, directory: Directory) {
         let ((node, group), incarnation) = (self.shared.ids(), directory.incarnation);
         if directory.replaces && !directory.has_joined {
@@ -377,8 +400,9 @@ impl Admission {
         }
     }
 
-    /// Tells consensus if a peer that is up has settled on this node's number, and the log has no
-    /// seats.
+    /// Tells the consensus stage if a peer that is up uses this node's tentative history id as its
+    /// final id, while this node's log has entries but no voter records. Such a peer has commands
+    /// from a release without records, and a newly drawn id would shut it out.
     fn report_kept_history(&self, tools: &mut Tools<'_>, peer: NodeId) {
         let (own, theirs) = (self.peers.history, self.peers.directory(peer).history);
         let is_kept = own.is_tentative && !theirs.is_tentative && own.id == theirs.id;
@@ -399,18 +423,20 @@ impl Admission {
         tools.report(peer, up);
     }
 
-    /// Takes a peer that this node has refused, and that has not been told yet.
+    /// Takes a peer that this node has refused, so that the caller can tell the peer.
     pub(crate) fn take_refused(&mut self) -> Option<(NodeId, GroupRefusal)> {
         self.refused.pop()
     }
 
-    /// The group is announced anew: all peers that still fit will be up again.
+    /// Treats all peers as disconnected, before the group is announced again. The peers whose
+    /// histories still fit are then admitted anew.
     pub(crate) fn disconnect_all(&mut self, tools: &mut Tools<'_>) {
         for peer in self.peers.disconnect_all() {
             tools.report(peer, PeerEvent::Down);
         }
     }
 
+    /// Takes a peer's member status, and decides what the status means for this node.
     pub(crate) fn on_member_status(
         &mut self,
         tools: &mut Tools<'_>,
@@ -428,7 +454,8 @@ impl Admission {
         }
         let theirs = Arc::new(theirs);
         self.set_member_status(tools, peer, Some(theirs.clone()));
-        // The member status follows the refusal, and decides the advice.
+        // A refused peer sends its member status after the refusal. The status says whether the
+        // peer already asks for its record, so the advice is chosen again.
         if let Some(rules::Admission::Refused { known: ours }) = self.peers.admission(peer) {
             let theirs = self.peers.directory(peer).incarnation;
             let refusal = GroupRefusal::Incarnation { ours, theirs };
@@ -439,7 +466,8 @@ impl Admission {
         self.report_undecided(tools);
     }
 
-    /// A node of another cluster was refused. `note`: its member status.
+    /// A node of another cluster was refused. `note` is that node's member status, in the short
+    /// form that a hello carries.
     pub(crate) fn on_note(&mut self, tools: &mut Tools<'_>, from: StatusSender, note: &[u8]) {
         let (ours, theirs) = (self.shared.network.cluster(), from.cluster);
         if ours == theirs {
@@ -468,6 +496,8 @@ impl Admission {
         }
     }
 
+    /// Tells the consensus stage how long the bootstrap has to wait for undecided peers, if that
+    /// time has changed.
     fn report_undecided(&mut self, tools: &mut Tools<'_>) {
         let until_us = self.statuses.undecided_until_us();
         if std::mem::replace(&mut self.undecided_until_us, until_us) != until_us {
@@ -477,7 +507,7 @@ impl Admission {
     }
 }
 
-/// This node itself.
+/// Changes of this node's own members and history.
 impl Admission {
     pub(crate) fn identity(&self) -> Identity {
         Identity {
@@ -489,25 +519,27 @@ impl Admission {
         }
     }
 
-    /// The nodes to dial: the members, and those on the start list.
+    /// The nodes to dial: the members, and the nodes on this node's list.
     pub(crate) fn dialed_nodes(&self) -> Arc<Membership> {
         self.statuses.dialed.nodes()
     }
 
-    /// Whether the peer's seat names this directory, or the peer has connected with it before.
+    /// Whether the peer's voter record names this directory, or the peer was last admitted with
+    /// this directory.
     pub(crate) fn has_recorded_directory(&self, peer: NodeId, incarnation: Incarnation) -> bool {
         let seat = seat_of(&self.shared.report.members.read().members, peer);
         incarnation.is_some()
             && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
     }
 
-    /// Whether the members in force contradict the admission of a connected peer.
+    /// Whether the effective members would change the admission of a connected peer. The caller
+    /// then announces the group again, so that all peers are admitted anew.
     pub(crate) fn is_contradicted(&mut self) -> bool {
         let members = self.members_for_peers();
         self.peers.contradict(&members)
     }
 
-    /// Follows a change of the members in force, or of this node's list.
+    /// Takes a change of the effective members, or of this node's list.
     pub(crate) fn follow_members(&mut self, tools: &mut Tools<'_>) {
         self.statuses.follow_members(tools.writer);
         self.clear_former_refusals();
@@ -518,7 +550,7 @@ impl Admission {
         }
     }
 
-    /// Whether a peer lacks the current member status of this node.
+    /// Whether a peer may lack the current member status of this node.
     pub(crate) fn has_status_to_tell(&self) -> bool {
         self.statuses.has_work()
     }
@@ -528,13 +560,14 @@ impl Admission {
         self.statuses.tell(link, self.own.has_joined, &self.peers);
     }
 
-    /// Whether consensus has found the history settled since the last call of
+    /// Whether the consensus stage has found the history id final since the last call of
     /// [`follow_history`](Self::follow_history).
     pub(crate) fn is_settling(&self) -> bool {
         self.peers.history.is_tentative && !self.shared.life_cycle.flags().is_tentative
     }
 
-    /// A tentative history has the number of the members in force. Returns whether it has changed.
+    /// Gives a tentative history the id of the effective members, and makes that id final if the
+    /// consensus stage has. Returns whether the history has changed.
     pub(crate) fn follow_history(&mut self, tools: &mut Tools<'_>) -> bool {
         let has_changed = self.peers.follow(History {
             is_tentative: self.shared.life_cycle.flags().is_tentative,
@@ -546,6 +579,7 @@ impl Admission {
         has_changed
     }
 
+    /// Publishes the history id, and makes a new member status due.
     fn group_changed(&mut self, tools: &mut Tools<'_>) {
         let published = &self.shared.life_cycle;
         published.set_history(tools.writer, self.peers.history.id);
@@ -557,8 +591,8 @@ impl Admission {
         self.peers.has_recorded()
     }
 
-    /// Reports what is on disk now: incarnations of peers, a refusal of this node, and its group.
-    /// Returns how much that is.
+    /// Acts on the changes that have become durable: incarnations of peers, an exclusion of this
+    /// node, and a change of its group. Returns the number of changes, as a measure of work.
     pub(crate) fn take_recorded(&mut self, tools: &mut Tools<'_>) -> Result<usize, Fault> {
         let (update, up) = self.peers.take_recorded().map_err(Fault::Storage)?;
         let (group, exclusion) = (update.group, update.exclusion);

@@ -1,19 +1,25 @@
-//! Peer admission: decides which peers the consensus stage hears, by `rules::admit`. The log
-//! names the directories of the voters. Until the log has these names, and for other nodes, a peer
-//! is identified by the directory with which it first connected.
+//! Tracks the admission of each peer (`rules::admit`), and stores the peers' incarnations in the
+//! file `peers`.
+//!
+//! The log names the directories of the voters. Before the log has voter records, and for nodes
+//! without a record, the file is the only way to recognise a peer's directory.
 //!
 //! ```text
-//!            ┌─ admitted, and met before ───────▶ up
-//!  connected ┼─ admitted ─▶ being recorded ─────▶ up, when its incarnation is durable
-//!            ├─ heard: it may lead by entries that this node lacks, and its promises are dropped
-//!            ├─ elsewhere: heard, until the move of its seat to its address is committed
+//!            ┌─ admitted, and stored before ────▶ up
+//!  connected ┼─ admitted ─▶ being stored ───────▶ up, when its incarnation is durable
+//!            ├─ heard: it may lead by entries that this node lacks; its promises are dropped
+//!            ├─ elsewhere: heard, until the move of its record to its address is committed
 //!            └─ refused
 //! ```
 //!
-//! Invariant: a peer's messages count only once this node would remember the peer's directory after
-//! a restart. Otherwise a peer that loses its directory could contradict its promises, and this
-//! node would not notice. The simulator's check "peers are stored before they count" covers this
-//! invariant. The transfer stage writes the files (`handoff/peer_files.rs`).
+//! Invariant: a peer is up only once this node would remember the peer's directory after a restart.
+//! For example, suppose that A counted B's vote before it stored B's incarnation. A restarts, and B
+//! loses its disk. A would then accept B's empty directory as the first one, and B could vote again
+//! in the same term. The simulator's check "peers are stored before they count" covers this
+//! invariant. The empty voters of a restored group are not stored, and have a rule of their own
+//! (`rules::is_empty_voter`).
+//!
+//! The transfer stage writes the files (`handoff/peer_files.rs`).
 
 use std::sync::Arc;
 
@@ -28,21 +34,24 @@ use crate::life_cycle::rules::{self, Admission, Directory, History, Known, Seat}
 use crate::types::NodeId;
 use crate::wire::member_status::address_number;
 
-/// Maximum peers that are remembered. Any node of the cluster can connect, and the file has room
-/// for a few more peers than this limit.
+/// The most peers that are remembered. A limit is needed because any node of the cluster can
+/// connect, and the file's capacity is only a little higher.
 const MAX_PEERS: usize = 128;
-/// Maximum peers that are remembered although they are neither members nor connected. This node's
-/// log may lack the entry that adds such a peer, or lose the entry that removes it.
+/// The most *former peers* that are remembered: peers that are neither members nor connected. Some
+/// are kept because this node's log may lack the entry that adds such a peer, or may lose the entry
+/// that removes it.
 const MAX_FORMER_PEERS: usize = 32;
 
 #[derive(Debug)]
 struct Peer {
     id: NodeId,
-    /// The incarnation by which this node knows the peer; 0 if it has only refused the peer.
+    /// The directory by which this node knows the peer; `NONE` if it has stored none.
     incarnation: Incarnation,
-    /// `incarnation` is not on disk yet.
+    /// `incarnation` is not on disk yet. Invariant: while this is set, an update is in flight, and
+    /// the peer is not up.
     is_recording: bool,
-    /// The directory with which the peer has connected last.
+    /// The directory that the peer has announced last. It differs from `incarnation` if the peer is
+    /// refused.
     directory: Directory,
     /// `None` while the peer is not connected.
     admission: Option<Admission>,
@@ -76,23 +85,28 @@ impl Peer {
     }
 }
 
+/// The peers that this node remembers, and the node's own history.
 pub(super) struct Peers {
     /// This node's id.
     own: NodeId,
+    /// In the order in which the peers were added. Invariant: each node id occurs at most once.
     peers: Vec<Peer>,
-    /// The lines of this node's list that the members do not have: the id, and the checksum of the
-    /// address.
+    /// The lines of this node's list that the members lack, each as a node id and the checksum of
+    /// an address.
     listed: Box<[(NodeId, u32)]>,
     /// The peers for which [`Known::is_moving`] holds, among the members that the caller passes.
     pub(super) moving: Box<[NodeId]>,
-    /// An exclusion of this node that is not on disk yet.
+    /// An exclusion of this node that is not on disk yet. Invariant: a process excludes its node at
+    /// most once.
     exclusion: Option<Box<(Exclusion, ExclusionCause)>>,
-    /// The history that this directory belongs to.
+    /// The history that this directory belongs to. Invariant: a final id changes only by a reset,
+    /// by giving up the bootstrap, or from `NONE` by joining.
     pub(super) history: History,
     /// A change of this directory's group that is not on disk yet.
     new_group: Option<NewGroup>,
     request: Arc<UpdateRequest>,
-    /// An update has been requested and not answered.
+    /// An update of the files is in flight. Invariant: at most one is, and later changes wait for
+    /// the next update.
     is_updating: bool,
 }
 
@@ -133,12 +147,13 @@ impl Peers {
         self.peers.iter().find(|peer| peer.id == id)
     }
 
-    /// The directory by which this node knows the peer, or 0.
+    /// The directory by which this node knows the peer, or `NONE`.
     pub(super) fn met(&self, id: NodeId) -> Incarnation {
         self.find(id)
             .map_or(Incarnation::NONE, |peer| peer.incarnation)
     }
 
+    /// Gathers what this node knows about the peer, and applies `rules::admit`.
     fn decide(&self, peer: &Peer, members: &Membership) -> Admission {
         let voters = members.members().iter();
         let voters = voters.filter(|one| one.voter || one.outgoing);
@@ -164,8 +179,9 @@ impl Peers {
         rules::admit(&known, &peer.directory)
     }
 
-    /// A peer has connected. `members`: the current membership. Returns `None` if the peer is not
-    /// heard because too many peers are remembered.
+    /// Decides about a peer that has connected, and begins to store a new incarnation if the peer
+    /// is admitted. `members` are the effective members. Returns `None` if the peer is not heard
+    /// because too many peers are remembered.
     pub(super) fn connected(
         &mut self,
         id: NodeId,
@@ -184,8 +200,8 @@ impl Peers {
         let admission = self.decide(&self.peers[at], members);
         let peer = &mut self.peers[at];
         peer.admission = Some(admission);
-        // Any empty voter is admitted. Remembering the empty directory would keep out the restored
-        // directory, if the latter returns.
+        // An empty voter is admitted, but not stored. If the voter's restored directory starts
+        // later, a stored empty directory would keep it out.
         let is_empty_voter = seat_of(members, id) == Seat::Founder && directory.has_joined;
         let is_new = peer.incarnation != directory.incarnation && !is_empty_voter;
         if admission == Admission::Admitted && is_new {
@@ -201,12 +217,14 @@ impl Peers {
         Some(admission)
     }
 
-    /// Makes room for a new peer. The file is updated when the new peer is recorded.
+    /// Forgets the oldest former peers, to free space for a new peer. The file follows when the new
+    /// peer is stored.
     fn forget_former_peers(&mut self, members: &Membership) {
         let is_former = |peer: &Peer| peer.admission.is_none() && members.member(peer.id).is_none();
         let count = self.peers.iter().filter(|peer| is_former(peer)).count();
         let lacking = (self.peers.len() + 1).saturating_sub(MAX_PEERS);
-        // Without seats, only this list tells a member's directory from a wiped one.
+        // Without voter records, only this list tells a member's directory from a wiped one. So as
+        // many peers as possible are kept.
         let max = members.author().map_or(MAX_PEERS, |_| MAX_FORMER_PEERS);
         let mut excess = count.saturating_sub(max).max(lacking);
         self.peers.retain(|peer| {
@@ -220,12 +238,12 @@ impl Peers {
         self.find(id).is_some()
     }
 
-    /// Replaces a tentative history. Returns whether the history has changed.
+    /// Replaces this node's history if that is tentative. Returns whether the history has changed.
     pub(super) fn follow(&mut self, history: History) -> bool {
         self.history.is_tentative && std::mem::replace(&mut self.history, history) != history
     }
 
-    /// Gives this node's history its permanent number.
+    /// Gives this node's history a final id.
     fn settle(&mut self, id: HistoryId) {
         self.history = History {
             id,
@@ -238,13 +256,16 @@ impl Peers {
         self.find(id).map(|it| it.directory).unwrap_or_default()
     }
 
+    /// Records that the peer has announced another history on the same connection.
     pub(super) fn amend(&mut self, id: NodeId, history: History) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.directory.history = history;
         }
     }
 
-    /// Makes this directory join a peer's group, unless a change of group is already pending.
+    /// Begins to store the peer's history id as this node's own. Does nothing if the peer's id is
+    /// not final, or if another change of the group is being stored. The node must be waiting to
+    /// join.
     pub(super) fn join(&mut self, id: NodeId) {
         assert_eq!(
             self.history.id,
@@ -258,7 +279,8 @@ impl Peers {
         }
     }
 
-    /// This node forgets its peers: it goes on alone as a new group, or gives up founding.
+    /// Forgets all peers, because this node resets its members or gives up the bootstrap. A reset
+    /// changes the history id at once, so that the former members are refused from this moment on.
     pub(super) fn leave(&mut self, group: NewGroup) {
         assert!(
             !matches!(group, NewGroup::Joined(_)),
@@ -272,13 +294,13 @@ impl Peers {
         self.update();
     }
 
-    /// Whether this node has given up founding, and the decision is not on disk yet.
+    /// Whether this node has given up the bootstrap, and that decision is not on disk yet.
     pub(super) fn is_giving_up(&self) -> bool {
         matches!(self.new_group, Some(NewGroup::GivenUp { .. }))
     }
 
-    /// Whether `members` contradict the admission of a connected peer: an admitted peer would be
-    /// excluded, or vice versa.
+    /// Whether `members` would change the admission of a connected peer: an admitted peer would not
+    /// be admitted, or the reverse.
     pub(super) fn contradict(&self, members: &Membership) -> bool {
         self.peers.iter().any(|peer| match peer.admission {
             None => false,
@@ -302,7 +324,7 @@ impl Peers {
         self.peers.iter_mut().filter_map(was_up).collect()
     }
 
-    /// Returns whether the peer was up.
+    /// Marks the peer as disconnected. Returns whether the peer was up.
     pub(super) fn disconnected(&mut self, id: NodeId) -> bool {
         self.peers
             .iter_mut()
@@ -313,7 +335,7 @@ impl Peers {
         self.find(id).is_some_and(Peer::is_up)
     }
 
-    /// Whether the peer is heard although its promises do not count.
+    /// Whether this node hears the peer, but drops the peer's promises.
     pub(super) fn is_only_heard(&self, id: NodeId) -> bool {
         self.is_elsewhere(id) || self.admission(id) == Some(Admission::Heard)
     }
@@ -337,7 +359,7 @@ impl Peers {
         may_be && members.member(id).is_some_and(is_at)
     }
 
-    /// Records that this node is excluded.
+    /// Begins to store that this node is excluded.
     pub(super) fn exclude(&mut self, exclusion: Exclusion, cause: ExclusionCause) {
         assert_eq!(
             self.exclusion, None,
@@ -347,7 +369,8 @@ impl Peers {
         self.update();
     }
 
-    /// Requests a write of all unrecorded changes, unless an earlier update is still being written.
+    /// Requests one write of all changes that are not on disk. If an update is in flight,
+    /// [`take_recorded`](Self::take_recorded) makes the request afterwards.
     fn update(&mut self) {
         let new = self.peers.iter().filter(|peer| peer.is_recording);
         let update = Update {
@@ -368,8 +391,8 @@ impl Peers {
         self.request.is_answered()
     }
 
-    /// Takes the update that has become durable, and the peers that are up from now on. An error
-    /// means that this node cannot remember its peers.
+    /// Takes the update that has become durable, and returns it with the peers that are up as a
+    /// result. An error means that this node cannot remember its peers, and has to stop.
     pub(super) fn take_recorded(&mut self) -> Result<(Update, Vec<NodeId>), StorageError> {
         let Some(mut update) = self.request.take_answer().transpose()? else {
             return Ok(Default::default());
@@ -377,7 +400,8 @@ impl Peers {
         assert!(self.is_updating, "{update:?} was not requested");
         self.is_updating = false;
         self.exclusion.take_if(|_| update.exclusion.is_some());
-        // The group or a peer's directory may have been replaced meanwhile.
+        // The group or a peer's directory may have changed again during the write. Only a value
+        // that is still current counts as stored.
         update.group = self.new_group.take_if(|it| update.group == Some(*it));
         match update.group {
             Some(NewGroup::Joined(history)) => self.settle(history),
@@ -420,7 +444,7 @@ mod tests {
         (peers.connected(id, directory, members), peers.is_up(id))
     }
 
-    /// The founders 1 to 3.
+    /// The initial members 1 to 3.
     fn members() -> Membership {
         let members = (1..=3).map(|id| Member::voter(NodeId(id), ""));
         Membership::new(HistoryId(7), 1, members.collect()).expect("three members")
@@ -433,7 +457,7 @@ mod tests {
         }
     }
 
-    /// The directory of a founder.
+    /// The directory of an initial member.
     fn founder(incarnation: u64) -> Directory {
         Directory {
             incarnation: Incarnation(incarnation),
@@ -449,7 +473,7 @@ mod tests {
         }
     }
 
-    /// A leader has added the node.
+    /// The directory of a node that a leader has added.
     fn joined(incarnation: u64) -> Directory {
         Directory {
             has_joined: true,
@@ -457,7 +481,7 @@ mod tests {
         }
     }
 
-    /// The node waits to be added.
+    /// The directory of a node that waits to join.
     fn waiting(incarnation: u64) -> Directory {
         Directory {
             history: history(0),
@@ -587,8 +611,8 @@ mod tests {
         assert_eq!(connect(&mut peers, 2, directory, &members()), LATER);
     }
 
-    /// A peer that this node has never met, or met with the directory 30, connects with another
-    /// one.
+    /// A peer connects with the directory 31. This node has never met the peer, or has met it with
+    /// the directory 30.
     #[test]
     fn the_log_tells_which_directory_votes() {
         let member = |incarnation, votes| Member {
@@ -599,20 +623,20 @@ mod tests {
         };
         let (known, later) = (refused, LATER);
         for (member, has_met, directory, expected) in [
-            // It has lost its directory, and joins as a new node. This one need not have met it
-            // before.
+            // The peer has lost its directory. The log tells that even to a node that has never met
+            // the peer.
             (Some(member(30, true)), false, waiting(31), known(30)),
             (Some(member(30, true)), false, founder(31), known(30)),
-            // It was added again, and this node does not have that entry yet.
+            // A leader has added the peer again, and this node lacks that entry.
             (Some(member(30, true)), false, joined(31), HEARD),
             (Some(member(31, true)), true, joined(31), later),
-            // A founder did not join.
+            // The log expects an initial member, and a node that has joined is none.
             (Some(member(0, true)), false, waiting(31), known(0)),
             (Some(member(0, true)), false, joined(31), HEARD),
             (Some(member(0, true)), false, founder(31), later),
             (Some(member(0, true)), true, founder(31), known(30)),
             (Some(member(0, true)), true, replacement(31), later),
-            // It was removed, and comes back in order to be added again.
+            // The peer was removed, and returns to be added again.
             (None, true, joined(31), later),
             (Some(member(0, false)), true, joined(31), later),
             (None, true, founder(31), known(30)),

@@ -1,9 +1,13 @@
-//! Tells the peers this node's member status: its history, members and list.
+//! Sends this node's member status to the peers: its history, its members and its list.
 //!
-//! A member status goes to every peer that is refused, in either direction. A peer that is up gets
-//! the status only if the status asks for something, if the peer has joined the group, or if the
-//! peer is at another address. So a host with many groups sends no statuses to the other founders
-//! when it connects.
+//! A member status goes to every peer that refuses this node or is refused by it, because both
+//! nodes have to decide what the refusal means (`verdicts.rs`). Any other peer gets the status only
+//! if this node can request changes, if the peer has joined the group, or if the peer is at another
+//! address. So a host with many groups sends no statuses to the other initial members when it
+//! connects.
+//!
+//! A node of another cluster gets a *note*: a short form of the member status, in the hello of a
+//! connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +26,8 @@ use crate::life_cycle::rules::Place;
 use crate::types::NodeId;
 use crate::wire::member_status::{MemberStatus, address_number};
 
-/// The shortest time for which a refused dial is shown. By default, a refused dial is repeated
-/// every second.
+/// The shortest time for which the status shows a refused dial. By default, a refused dial is
+/// repeated every second, so the entry stays for as long as the dials go on.
 const MIN_REDIAL_MS: u32 = 5000;
 
 /// A peer whose host is connected, or has refused this host.
@@ -31,28 +35,36 @@ const MIN_REDIAL_MS: u32 = 5000;
 pub(super) struct Contact {
     pub(super) id: NodeId,
     pub(super) state: ContactState,
-    /// The peer refuses this node's directory, and expects this incarnation.
+    /// Set if the peer refuses this node's directory: the incarnation that the peer expects.
     pub(super) expects: Option<Incarnation>,
-    /// The peer has joined the group, or has been at another address than its seat.
+    /// The peer gets this node's member status although neither node refuses the other: the peer
+    /// has joined the group, or has been at another address than its record.
     pub(super) listens: bool,
+    /// The peer lacks this node's current member status. Invariant: set only from
+    /// `ContactState::Refused` on, because only then can the connection carry a status.
     is_untold: bool,
-    /// When a peer that only refuses dials counts as gone, unless it refuses another dial first.
+    /// For a peer that only refuses dials: the time at which the peer counts as gone, unless it
+    /// refuses another dial first. `u64::MAX` for a connected peer.
     until_us: u64,
 }
 
+/// How much a contact has shown of itself, in rising order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ContactState {
-    /// The peer has not shown whether it has history: it is still starting, or of another
-    /// cluster and without a note.
+    /// The peer has not shown whether it has a history. It is still starting, or it belongs to
+    /// another cluster and has sent no note.
     #[default]
     Undecided,
-    /// The peer is of another cluster, and has shown a note.
+    /// The peer belongs to another cluster, and has sent a note.
     Foreign,
-    /// From here on, the peer has announced the group on its connection.
+    /// The peer has announced the group on its connection, and one of the two nodes refuses the
+    /// other.
     Refused,
+    /// The peer has announced the group on its connection, with a fitting history.
     Up,
 }
 
+/// This node's member status, and which peers have received it.
 pub(super) struct StatusExchange {
     shared: Arc<Shared>,
     /// The parts of this node's member status that do not follow from the log.
@@ -63,15 +75,21 @@ pub(super) struct StatusExchange {
     /// `MemberStart::alias`
     alias: u32,
     connection_timeout_ms: u32,
+    /// The checksum of the list with which the node was started.
     pub(super) list_number: u32,
+    /// While its log is empty, the node adopts a later generation of the group from its peers.
     pub(super) takes_generation: bool,
+    /// The group is the only group of its host, and so decides the host's cluster id.
     pub(super) has_own_host: bool,
     pub(super) dialed: Dialed,
-    /// At most one for each id.
+    /// Invariant: at most one contact for each node id.
     pub(super) contacts: Vec<Contact>,
-    /// The flags when the peers were last told. `None`: something else has changed since.
+    /// The flags at the time when the peers were last told. `None`: another part of the member
+    /// status has changed since.
     pub(super) told: Option<PackedFlags>,
+    /// Some contact has become untold since the peers were last told.
     has_untold: bool,
+    /// This node is excluded, even if the exclusion is not on disk yet. Invariant: never cleared.
     pub(super) is_excluded: bool,
 }
 
@@ -104,6 +122,7 @@ impl StatusExchange {
         exchange
     }
 
+    /// Takes a change of the effective members, or of this node's list.
     pub(super) fn follow_members(&mut self, writer: &NetworkWriter) {
         let (members, id) = (self.shared.report.members.get(), self.shared.identity.id);
         let address = self.own.own_address;
@@ -119,7 +138,8 @@ impl StatusExchange {
             self.dialed = Dialed::new(members, &list);
             self.own.list = Some(list);
         }
-        // A node that has only refused dials has no connection whose end would remove it.
+        // A contact that has only refused dials has no connection whose end would remove it. So it
+        // is removed when this node stops dialing it.
         let dialed = self.dialed.nodes();
         let has_left = |id| before.member(id).is_some() && dialed.member(id).is_none();
         self.contacts
@@ -129,7 +149,7 @@ impl StatusExchange {
         self.told = None;
     }
 
-    /// This node's member status.
+    /// Builds this node's member status.
     pub(super) fn current(&self, has_joined: bool, peers: &Peers) -> MemberStatus {
         let flags = shown(self.shared.life_cycle.flags());
         let (members, history) = (self.shared.report.members.get(), peers.history);
@@ -152,12 +172,12 @@ impl StatusExchange {
         }
     }
 
-    /// The time by which a dial that was refused just now is repeated.
+    /// The time by which a dial that was refused just now will have been repeated.
     pub(super) fn next_dial_by_us(&self) -> u64 {
         self.shared.clock.now_us() + u64::from(self.connection_timeout_ms.max(MIN_REDIAL_MS)) * 1000
     }
 
-    /// The lifetime of a refusal that a connection has brought just now.
+    /// How long the status shows a refusal that has just arrived on a connection.
     pub(super) fn connection_lifetime(&self) -> Lifetime {
         let until_us = self.shared.clock.now_us() + u64::from(self.connection_timeout_ms) * 1000;
         Lifetime::Connection { until_us }
@@ -167,8 +187,8 @@ impl StatusExchange {
         self.contacts.iter().find(|it| it.id == id)
     }
 
-    /// Records the state of a peer. The host limits the number of connected peers, and the caller
-    /// limits the peers that are only dialed.
+    /// Records the state of a contact. The number of contacts is bounded: the host limits the
+    /// connected peers, and `meet_foreign` adds only peers that this node dials.
     pub(super) fn meet(&mut self, id: NodeId, state: ContactState) -> &mut Contact {
         let at = self.contacts.iter().position(|it| it.id == id);
         let at = at.unwrap_or_else(|| {
@@ -191,7 +211,8 @@ impl StatusExchange {
         contact
     }
 
-    /// A peer's host has refused this node, or was refused for its cluster.
+    /// Records a peer without a connection: its host has refused this node, or was refused because
+    /// of its cluster id.
     pub(super) fn meet_foreign(&mut self, id: NodeId, state: ContactState) {
         debug_assert!(
             state < ContactState::Refused,
@@ -212,10 +233,15 @@ impl StatusExchange {
         self.dialed.nodes().member(id).is_some()
     }
 
-    /// The time until which a listed node answers without showing whether it has history, or 0.
-    /// Such a node may have the group's history.
+    /// The time until which the bootstrap has to wait for a dialed peer that answers, but has not
+    /// shown whether it has a history; 0 if there is no such peer.
+    ///
+    /// For example, A and B start without their volumes while C is still reading its log. C already
+    /// accepts connections. A and B must not bootstrap until C has announced the group, because C
+    /// may have the real history.
     pub(super) fn undecided_until_us(&self) -> u64 {
-        // A member status follows the refusal, unless the peer's generation or level prevents that.
+        // A member status follows each refusal, unless the peer's generation or format level
+        // prevents that.
         let is_silent = |id| self.shared.life_cycle.member_status(id).is_none();
         let is_undecided = |contact: &&Contact| match contact.state {
             ContactState::Undecided => self.is_dialed(contact.id),
@@ -234,13 +260,14 @@ impl StatusExchange {
         self.has_untold || self.told != Some(self.shared.life_cycle.packed_flags())
     }
 
-    /// Sends the member status to the peers that lack the current version.
+    /// Sends the member status to the peers that need it and lack its current version.
     pub(super) fn tell(&mut self, link: &mut impl StatusLink, has_joined: bool, peers: &Peers) {
         let packed = self.shared.life_cycle.packed_flags();
         let now = shown(packed.unpack());
         let mut told = self.told.replace(packed).map(|it| shown(it.unpack()));
         let has_changed = told != Some(now);
-        // An election is no news within the group.
+        // A change of the leader is sent only to refused peers. The other peers learn of it from
+        // Raft.
         if let Some(told) = &mut told {
             told.has_leader = now.has_leader;
             told.leads = now.leads;
@@ -283,7 +310,8 @@ impl StatusExchange {
     }
 }
 
-/// The flags that a member status shows.
+/// The flags as a member status shows them. The other flags are cleared, so that their changes
+/// cause no new status.
 fn shown(flags: MemberFlags) -> MemberFlags {
     MemberFlags {
         has_history: flags.has_history || flags.has_commands,

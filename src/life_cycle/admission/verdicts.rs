@@ -1,8 +1,11 @@
-//! Judges what each meeting with a peer means for this node (`rules::judge`), and carries out
-//! the verdict.
+//! Decides what each meeting with a peer means for this node (`rules::judge`), and carries out the
+//! decision: the node excludes itself, or gives up the bootstrap.
 //!
-//! A node that a peer outranks stops at once. Only the consensus stage knows whether the node's log
-//! is empty and will stay empty:
+//! A peer *outranks* this node if the rules tell this node to wait to join. The node may do that
+//! only if its log is empty, and only the consensus stage knows whether the log is empty and will
+//! stay empty. For example, the network stage of A sees an empty log, while an append of a new
+//! leader is still on the ring. So the Raft core is stopped first, and then the consensus stage
+//! answers. If the log has entries by then, the node is excluded instead:
 //!
 //! ```text
 //!  network                          consensus                    transfer
@@ -32,14 +35,16 @@ use crate::life_cycle::rules::{self, Ancestry, Cause, Meeting, Relation, Seat, S
 use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
-/// A peer outranks this node, which waits to join a group if its log is empty.
+/// A peer outranks this node. The node will join the group `joins` if its log is empty, and will be
+/// excluded for `reason` otherwise.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outranked {
     reason: Reason,
     joins: Joins,
 }
 
-/// Why this node has to give up its place in the group.
+/// Why this node has to stop taking part in its group. Invariant: `mismatch` is an entry exactly if
+/// `cause` is `Diverged`.
 #[derive(Clone, Copy, Debug)]
 struct Reason {
     by: NodeId,
@@ -47,7 +52,8 @@ struct Reason {
     cause: ExclusionCause,
 }
 
-/// The group that an empty node waits to join: its cluster and, optionally, a later generation.
+/// The group that an empty node will wait to join: its cluster id, and its generation if that is
+/// later than this node's.
 #[derive(Clone, Copy, Debug)]
 struct Joins {
     cluster: u64,
@@ -55,7 +61,7 @@ struct Joins {
 }
 
 impl Admission {
-    /// A peer knows this node with another directory.
+    /// The peer `by` refuses this node, because it knows this node by the directory `expects`.
     pub(super) fn judge_refusal(
         &mut self,
         tools: &mut Tools<'_>,
@@ -64,7 +70,8 @@ impl Admission {
     ) {
         let contact = self.statuses.meet(by, ContactState::Refused);
         contact.expects = Some(expects);
-        // Otherwise the peer's member status follows.
+        // An empty node decides at once. Any other node decides by the peer's member status, which
+        // follows the refusal.
         if !self.has_entries() && self.shared.life_cycle.member_status(by).is_none() {
             // Assume that the peer is a node of this group, at the address that this node dials.
             let dialed_nodes = self.statuses.dialed.dialed_nodes();
@@ -77,8 +84,9 @@ impl Admission {
         }
     }
 
-    /// A peer has a later generation of the group. A node that has lost its directory has also lost
-    /// the record of the generation.
+    /// The peer `by` has a later generation of the group. An empty node adopts that generation and
+    /// waits to join, because a node that has lost its disk has also lost its record of the
+    /// generation.
     pub(super) fn judge_generation(&mut self, tools: &mut Tools<'_>, by: NodeId, later: u16) {
         if self.statuses.takes_generation && !self.has_entries() && self.statuses.is_dialed(by) {
             let (mismatch, cause) = (Mismatch::NONE, ExclusionCause::NoCommands);
@@ -99,8 +107,8 @@ impl Admission {
         }
     }
 
-    /// Judges all known member statuses again: this node has changed, or a peer has gone that may
-    /// have kept an empty node in its group.
+    /// Decides again about all known member statuses. The result can differ if this node has
+    /// changed, or if a peer has gone that kept this empty node in its group.
     pub(super) fn judge_again(&mut self, tools: &mut Tools<'_>) {
         for (other, theirs) in self.shared.life_cycle.statuses() {
             self.judge(tools, self.in_cluster(other), &theirs);
@@ -111,7 +119,7 @@ impl Admission {
         self.shared.watermarks.last.get() > 0
     }
 
-    /// A peer of this node's cluster, as the sender of a member status.
+    /// Describes a peer of this node's cluster as the sender of a member status.
     pub(super) fn in_cluster(&self, id: NodeId) -> StatusSender {
         StatusSender {
             id,
@@ -120,7 +128,7 @@ impl Admission {
         }
     }
 
-    /// Judges a peer's member status.
+    /// Builds the meeting from a peer's member status, and carries out the decision.
     pub(super) fn judge(
         &mut self,
         tools: &mut Tools<'_>,
@@ -136,13 +144,14 @@ impl Admission {
         let members = self.shared.report.members.get();
         let ours = self.statuses.current(own.has_joined, &self.peers);
         let is_same_cluster = cluster == self.shared.network.cluster();
-        // The log tells the other nodes whether a joined node votes, and they refuse such a node
-        // until it is added again.
+        // A node that has joined ignores the refusal of its directory. The logs of the other nodes
+        // say whether it votes, and those nodes refuse it only until a leader has added it again.
         let expects = self.statuses.contact(id).and_then(|it| it.expects);
         let expects = expects.filter(|_| is_same_cluster && !own.has_joined);
         let ancestry = match Ancestry::of(&ours.lineage(), &theirs.lineage()) {
             _ if !is_same_cluster => Ancestry::None,
-            // An earlier release has reset the members, and recorded no parent.
+            // An earlier release has reset this node's members, and has recorded no parent. Any
+            // unrelated history may be that parent, so none excludes this node.
             Ancestry::None if members.forced && self.statuses.ancestors.is_empty() => {
                 Ancestry::Ancestor
             }
@@ -163,8 +172,8 @@ impl Admission {
             replaces: ours.replaces,
         };
         meeting.own.has_entries = self.has_entries();
-        // One address may be written in two ways. Then only this node's own dial of the address in
-        // the log shows that both are the same.
+        // One address may be spelled in two ways. If this node has dialed the address in its log
+        // and has reached the peer, the peer is at that address, however the peer spells it.
         if let [node] = Vec::from_iter(ours.dialed_with_id(id))[..]
             && was_dialed
             && node.relation > Relation::Listed
@@ -184,8 +193,9 @@ impl Admission {
                 (Cause::Replaced, Some(cluster))
             }
             Some(Verdict::Wait) => {
-                // If the cluster has this node's id on another machine, this node would displace
-                // that machine's connections.
+                // An empty node without a cluster name *turns* to the peer's cluster: it adopts
+                // that cluster id. It does not turn if the cluster has this node's id at another
+                // address, because it would displace the connections of the machine there.
                 let is_welcome =
                     meeting.other.relation != Relation::Elsewhere || ours.replaces_anywhere;
                 let turns = is_welcome && !ours.is_named && !is_same_cluster;
@@ -223,9 +233,9 @@ impl Admission {
         );
     }
 
-    /// Whether a node that is already waiting may turn to another cluster (`turns`), or leave the
-    /// group that has begun to add it. Both require that no member of the node's present group is
-    /// connected.
+    /// Whether a node that already waits to join may turn to another cluster (`turns`), or leave
+    /// the history that it has begun to join. Both require that no peer is connected which may be a
+    /// member of the node's present group.
     fn may_leave(&self, turns: bool) -> bool {
         let may_be_member = |contact: &Contact| {
             let theirs = self.shared.life_cycle.member_status(contact.id);
@@ -236,9 +246,11 @@ impl Admission {
         !is_bound && (turns || self.peers.history.id.is_some())
     }
 
-    /// The entry at `index` differs from the leader's entry, although both have the same term.
+    /// Excludes this node, because its entry at `index` differs from the entry of the leader `by`,
+    /// although both entries have the same term.
     pub(crate) fn diverge(&mut self, tools: &mut Tools<'_>, by: NodeId, index: u64) {
-        // A tentative node has no commands, and its entries are of another founding.
+        // A tentative node has no commands, so no acknowledged data is in conflict. Its entries
+        // come from another bootstrap with the same list.
         let (mismatch, cause) = if self.peers.history.is_tentative {
             (Mismatch::NONE, ExclusionCause::NoCommands)
         } else {
@@ -255,8 +267,9 @@ impl Admission {
         );
     }
 
-    /// Stops the core from taking part in the group (`raft/exclusion.rs`). The node is excluded
-    /// unless it `joins` a group.
+    /// Stops the Raft core from taking part in the group (`raft/exclusion.rs`). With `joins`, the
+    /// consensus stage is asked whether the log is empty. Without it, the node is excluded at once.
+    /// Only the first decision counts.
     fn yield_to(&mut self, tools: &mut Tools<'_>, reason: Reason, joins: Option<Joins>) {
         if self.outranked.is_some() || self.statuses.is_excluded {
             return;
@@ -275,7 +288,8 @@ impl Admission {
         }
     }
 
-    /// The status shows the exclusion once the exclusion would survive a restart.
+    /// Begins to store the exclusion. The node's status shows the exclusion only once it is
+    /// durable.
     fn exclude(
         &mut self,
         Reason {
@@ -316,7 +330,7 @@ impl Admission {
         }
     }
 
-    /// This node goes on alone, as the history with this number.
+    /// Resets the members: this node forgets its peers, and continues alone with this history id.
     fn reset(&mut self, tools: &mut Tools<'_>, history: HistoryId) {
         assert!(history.is_some(), "a reset needs a history id");
         self.disconnect_all(tools);
@@ -327,6 +341,8 @@ impl Admission {
         self.shared.report.refusals.clear_former(|_| true);
     }
 
+    /// Takes the answer of the consensus stage to `PeerEvent::Outranked`. The node gives up the
+    /// bootstrap if its log is empty, and is excluded otherwise.
     fn give_up_founding(&mut self, tools: &mut Tools<'_>, is_empty: bool) {
         let outranked = self.outranked.as_deref();
         let Outranked { reason, joins } =
@@ -339,8 +355,8 @@ impl Admission {
             return self.exclude(reason);
         }
         if reason.cause == ExclusionCause::NoCommands && applied > 0 {
-            // The state was taken on trust for the group of the list, but the node would join
-            // another group.
+            // The state machine has a state of its own, which was assumed to belong to the group of
+            // this node's list. The node must not carry that state into another group.
             return self.shared.fail(Fault::ForeignState { applied });
         }
         let ((node, group), nodes) = (self.shared.ids(), self.statuses.dialed.nodes());
@@ -363,8 +379,9 @@ impl Admission {
     }
 }
 
-/// Whether only the connection is left of a meeting: a host keeps the connection after a wrong
-/// address is corrected. Histories with a common past stay rivals.
+/// Whether the two nodes have nothing to do with each other any more, so that the status hides
+/// their refusal. For example, A dialed B by a wrong address, and the address has been corrected,
+/// but the hosts keep their connection. Histories with a common past stay in the status.
 fn is_over(meeting: &Meeting) -> bool {
     let ignores_other = |side: Side| side.has_entries && side.relation == Relation::Unknown;
     meeting.ancestry == Ancestry::None && ignores_other(meeting.own) && ignores_other(meeting.other)

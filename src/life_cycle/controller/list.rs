@@ -1,5 +1,5 @@
-//! The list: tracks this node's desired members (`desired.rs`), and turns the step that is due
-//! (`reconcile.rs`) into an action.
+//! The controller's part for member lists. It tracks whether this node's list is pending
+//! (`desired.rs`), and turns the next step of reconciliation (`reconcile.rs`) into an action.
 
 use std::sync::Arc;
 
@@ -12,11 +12,13 @@ use crate::life_cycle::reconcile::{FOLLOWS_LIST, Group, Step};
 use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
-/// Election timeouts between two attempts to let a listed voter lead. Commands wait during each.
+/// Election timeouts between two attempts to transfer the leadership to a listed voter. The
+/// attempts are rare because commands wait during each transfer.
 const TRANSFER_TIMEOUTS: u64 = 10;
 
 impl LifeCycle {
-    /// Takes another list. Returns false if the node was started without one to follow.
+    /// Gives the running node another list. Returns false if the node was started without a list to
+    /// follow.
     pub(crate) fn replace_list(&mut self, list: &Arc<Membership>) -> bool {
         if let Some(requester) = &mut self.requester
             && let Some(desired) = &mut requester.desired
@@ -29,7 +31,9 @@ impl LifeCycle {
         false
     }
 
-    /// Ends a review, and schedules the next review. `is_blocked`: another entry goes first.
+    /// The last part of each review: saves the list's state, shows problems, schedules the next
+    /// review, and returns the action for the next step. `is_blocked`: another membership entry has
+    /// to be committed first, so there is no action.
     pub(super) fn review_list(
         &mut self,
         now_us: u64,
@@ -60,6 +64,7 @@ impl LifeCycle {
             self.deadline_us = now_us + facts.timeouts.heartbeat_us;
         }
 
+        // Only a leader acts, and only if a node can request a change or a returning voter waits.
         let mut members = facts.members.members().iter();
         let is_asked = !statuses.is_empty() || members.any(Member::is_returning_voter);
         let acts = facts.leads && is_asked && !facts.is_stopping;
@@ -80,7 +85,8 @@ impl LifeCycle {
                 (self.transfer_us <= now_us).then_some(Action::TransferLeadership { to })
             }
         };
-        // No event tells that a node has caught up, or that the core would take the action now.
+        // No event reports that a node has caught up, or that the core would take the action. So
+        // the leader polls once per heartbeat interval.
         self.deadline_us = now_us + facts.timeouts.heartbeat_us;
         action
     }
@@ -89,7 +95,8 @@ impl LifeCycle {
         self.transfer_us = now_us + TRANSFER_TIMEOUTS * facts.timeouts.election_us;
     }
 
-    /// Whether a flag waits for the leader's first entry, or the list for the end of a change.
+    /// Whether this node has to poll for progress of its leader: `has_history` waits for the
+    /// leader's first entry, or the list waits for the end of a membership change.
     fn awaits_leader(&self, facts: &Facts<'_>) -> bool {
         let awaits_change = self.requester.is_some() && facts.is_change_in_progress();
         facts.leader.is_some() && (!self.flags.has_history || awaits_change)
@@ -99,13 +106,14 @@ impl LifeCycle {
         self.requester.as_mut()?.desired.as_mut()
     }
 
-    /// This node's list, if it asks for a change.
+    /// This node's list, if the list is pending.
     pub(super) fn pending_list(&self) -> Option<&Membership> {
         let desired = self.requester.as_ref()?.desired.as_ref()?;
         desired.is_pending().then(|| &**desired.list())
     }
 
-    /// Ends the request of a list that is fulfilled, and saves the list's state if it has changed.
+    /// Ends the request of a list that the committed members match, and saves the list's state if
+    /// that state has changed.
     fn save_list(&mut self, facts: &Facts<'_>) {
         if let Some(requester) = &mut self.requester
             && let Some(desired) = &mut requester.desired
@@ -119,7 +127,8 @@ impl LifeCycle {
         }
     }
 
-    /// Returns the member statuses of the peers and of this node.
+    /// Returns the member statuses of the peers. This node's status is included if this node can
+    /// request changes.
     fn statuses(&self, facts: &Facts<'_>) -> Vec<(NodeId, Arc<MemberStatus>)> {
         let mut statuses = facts.published.statuses();
         if let Some(requester) = &self.requester {
@@ -136,8 +145,11 @@ impl LifeCycle {
     }
 }
 
-/// The author of an automatic change. A new directory undoes nothing that an administrator has
-/// done.
+/// The author that an automatic change records.
+///
+/// The replacement of a lost directory keeps an administrator as the author. For example, an
+/// administrator removes D, and later C loses its disk. If C's replacement counted as a change by
+/// the lists, the unedited lists that still have D would count again (`Group::support`).
 fn author_of(before: &Membership, reason: &str) -> Author {
     match before.author() {
         Some(Author::Administrator) if reason != FOLLOWS_LIST => Author::Administrator,

@@ -1,27 +1,33 @@
-//! The controller of a node's life cycle. [`LifeCycle`] owns the state of seats, addresses, list
-//! and reset, and the node's [`MemberFlags`]. The controller has no core, ring or clock, and is
-//! driven by the consensus stage (`consensus/life_cycle.rs`).
+//! The controller of a node's life cycle: decides what the consensus stage does next about voter
+//! records, member lists and departures.
+//!
+//! In a *review*, the controller reads the present [`Facts`] and returns at most one [`Action`]. An
+//! action appends at most one entry. In a *departure*, the node leaves its group: it resets the
+//! members, or gives up the bootstrap.
+//!
+//! [`LifeCycle`] owns the controller's state and the node's [`MemberFlags`]. It has no Raft core,
+//! ring or clock. The consensus stage drives it (`consensus/life_cycle.rs`):
 //!
 //! ```text
 //!  Event ──▶ on ──▶ a review is due ──▶ next_action(Facts) ──▶ Action ──▶ on_outcome
 //! ```
 //!
-//! A review yields at most one action, and an action appends at most one entry. The first row that
-//! holds decides:
+//! The first row that holds decides a review:
 //!
 //! | | condition | action | file |
 //! |---|---|---|---|
-//! | 1 | the node leaves its group, and the rings have no message of its former peers | `ResetMembers` or `WaitToJoin` | `mod.rs` |
-//! | 2 | the node does not lead, or the members are joint, which the core ends by itself | none | |
-//! | 3 | the log has no seats, and the members' releases read them | `WriteSeats` | `seats.rs` |
-//! | 4 | the node of an open seat is up, and so is a majority | `WriteSeats` | `seats.rs` |
-//! | 5 | no seat is open, and a voter has announced its unconfirmed address | `WriteSeats` | `seats.rs` |
+//! | 1 | the node departs, and the rings have no message of its former peers | `ResetMembers` or `WaitToJoin` | `mod.rs` |
+//! | 2 | the node does not lead, or the members are joint (the core ends a joint change by itself) | none | |
+//! | 3 | the log has no voter records, and no member is awaited that may have older commands | `WriteSeats` | `seats.rs` |
+//! | 4 | a voter with an open record is up, and so is a majority | `WriteSeats` | `seats.rs` |
+//! | 5 | no record is open, and a voter has announced its unconfirmed address | `WriteSeats` | `seats.rs` |
 //! | 6 | the node shuts down | none | |
 //! | 7 | a lost directory or the lists need a step (`reconcile.rs`) | `ChangeMembers` | `list.rs` |
-//! | 8 | that step needs a listed leader | `TransferLeadership` | `list.rs` |
+//! | 8 | that step needs a leader that is on the list | `TransferLeadership` | `list.rs` |
 //!
-//! An action follows from the facts, not from earlier actions. So one that the core refuses is
-//! found again, a heartbeat later or by the next leader. Otherwise only events cause a review.
+//! An action follows from the facts, not from earlier actions. So if the core refuses an action, a
+//! review finds the same action again: one heartbeat interval later, or on the next leader. A group
+//! with nothing to wait for has no timer, and only events cause a review.
 
 mod list;
 mod problems;
@@ -45,28 +51,29 @@ use crate::request::token::Token;
 use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
-/// A change that concerns the life cycle.
+/// A change that the consensus stage reports to the controller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event<'a> {
     /// A peer's connection or member status has changed.
     PeerChanged,
-    /// A peer keeps the founders' number permanently: it has stored commands without seats.
+    /// A peer uses the initial history id as its final id, because it has stored commands under a
+    /// release without voter records. No leader may draw another id then.
     PeerKeepsHistory,
-    /// Role, term or leader has changed, or this node is removed or excluded.
+    /// The role, the term or the leader has changed, or this node was removed or excluded.
     RoleChanged,
-    /// Other members are in force.
+    /// The effective members have changed.
     MembersChanged {
         members: &'a Arc<Membership>,
         is_committed: bool,
     },
     MembersCommitted,
     CommitAdvanced,
-    /// The log has got these records.
+    /// These records were appended to the log.
     Appended(&'a [u8]),
     SnapshotInstalled,
-    /// This node has no lost data to refetch any more.
+    /// This node has completed its recovery from data loss.
     Healed,
-    /// This node begins to leave its group.
+    /// This node begins a departure.
     Leaving(Departure),
     /// No message of a former peer is left on the ring `in_small`.
     SmallRingDrained,
@@ -77,29 +84,33 @@ pub(crate) enum Event<'a> {
 }
 
 /// The way in which a node leaves its group.
+///
+/// A departure waits until both inbound rings are drained. Otherwise a message of a former peer
+/// could reach the core afterwards. For example, A resets its members while a heartbeat of the old
+/// leader B is still on a ring, and that heartbeat would make A follow B again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Departure {
-    /// The node goes on alone, as the history with this number, by the request with this token.
-    Reset {
-        history: HistoryId,
-        token: Token,
-    },
+    /// The node continues as the only member of this new history. `token` identifies the operator's
+    /// request.
+    Reset { history: HistoryId, token: Token },
+    /// The empty node has found an existing group, and will wait to join it.
     GivesUpFounding,
 }
 
-/// The next step, which the consensus stage carries out.
+/// The result of a review, which the consensus stage carries out.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Append members that have only this node.
+    /// Append a membership that has only this node, with this history id.
     ResetMembers {
         history: HistoryId,
         token: Token,
     },
-    /// Forget the members.
+    /// Forget the initial members, and wait until a leader adds this node.
     WaitToJoin,
-    /// Append these members. They have the ids and roles of those in force.
+    /// Append this membership. It has the ids and roles of the effective members, and adds voter
+    /// records or confirms addresses.
     WriteSeats(Membership),
-    /// Begin an ordinary change. `reason` is for the log line.
+    /// Begin an ordinary membership change. `reason` is for the log line.
     ChangeMembers {
         members: Vec<Member>,
         author: Author,
@@ -110,23 +121,23 @@ pub(crate) enum Action {
     },
 }
 
-/// The result of an action, if the next review depends on it.
+/// The result of an action. The stage reports only results on which the next review depends.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// The seats are appended, or the core takes no change yet.
+    /// The voter records are appended but not committed, or the core takes no change yet.
     SeatsPending,
-    /// The change is refused for this reason, which time does not remove.
+    /// The change is refused for this reason, and a retry would not help.
     ChangeImpossible(String),
     TransferBegun,
 }
 
-/// The state that others own, as of one moment.
+/// The inputs of a review: state that other parts of the node own, as of one moment.
 pub(crate) struct Facts<'a> {
     /// Node and group, for log lines.
     pub(crate) ids: (u32, u32),
     pub(crate) writer: &'a ConsensusWriter,
     pub(crate) timeouts: Timeouts,
-    /// The members in force.
+    /// The effective members.
     pub(crate) members: Arc<Membership>,
     pub(crate) last_index: u64,
     pub(crate) commit: u64,
@@ -141,13 +152,14 @@ pub(crate) struct Facts<'a> {
     pub(crate) random: u64,
     pub(crate) met: &'a MetNodes,
     pub(crate) levels: &'a PeerLevels,
-    /// Has the peers' member statuses, and shows the operator a problem.
+    /// The source of the peers' member statuses, and the place where a problem is shown.
     pub(crate) published: &'a PublishedLifeCycle,
     pub(crate) has_caught_up: &'a dyn Fn(NodeId) -> bool,
-    /// `life_cycle::is_empty_voter`
+    /// Whether the peer is an empty voter of a restored group (`rules::is_empty_voter`).
     pub(crate) is_empty_voter: &'a dyn Fn(NodeId) -> bool,
-    /// Whether the group cannot begin until this voter has connected.
+    /// Whether the bootstrap cannot begin until this voter has connected.
     pub(crate) awaits_founder: &'a dyn Fn(NodeId) -> bool,
+    /// Whether this node refuses the peer, or the peer refuses this node.
     pub(crate) is_refused: &'a dyn Fn(NodeId) -> bool,
 }
 
@@ -160,7 +172,8 @@ impl Facts<'_> {
         self.members.joint || !self.are_members_committed()
     }
 
-    /// The core names a leader whose connection has ended until its election timer expires.
+    /// Whether this node leads, or is connected to its leader. The core alone cannot tell: it keeps
+    /// naming a disconnected leader until its election timer expires.
     fn has_leader(&self) -> bool {
         self.leads || self.leader.is_some_and(|leader| self.met.is_up(leader))
     }
@@ -170,51 +183,57 @@ impl Facts<'_> {
 pub(crate) struct Timeouts {
     pub(crate) heartbeat_us: u64,
     pub(crate) election_us: u64,
-    /// How long a new directory waits for the seat of another one.
+    /// How long a new directory has to be connected before it gets the record of a lost directory.
     pub(crate) succession_us: u64,
 }
 
-/// The facts of a node's start.
+/// The facts that are fixed when the group opens.
 pub(crate) struct Start {
     pub(crate) own: Own,
     pub(crate) flags: MemberFlags,
     /// The checksum of the node's address.
     pub(crate) address: u32,
-    /// The directory has entries, and has recorded a peer of a release without seats.
+    /// The directory has entries, and has recorded a peer of a release without voter records.
     pub(crate) has_met_earlier_release: bool,
-    /// `StateMachine::housekeeping`
+    /// The prefixes of commands that do not make a history written (`StateMachine::housekeeping`).
     pub(crate) housekeeping: Vec<Vec<u8>>,
     pub(crate) requester: Option<Requester>,
 }
 
-/// The state of a node that asks for changes: its members follow its list, or it asks for the seat
-/// of its lost directory.
+/// The state of a node that can request changes: the node runs with `follow_list`, or asks for the
+/// record of its lost directory.
 pub(crate) struct Requester {
-    /// `None`: it was started without a list.
+    /// `None` if the node was started without a list to follow.
     pub(crate) desired: Option<DesiredMembers>,
-    /// The parts of its member status that do not change while it runs.
+    /// The parts of this node's member status that do not follow from the log.
     pub(crate) member_status: MemberStatus,
-    /// The directory of the group, for the operator.
+    /// The path of the group's directory, for the advice to the operator.
     pub(crate) dir: String,
     pub(crate) deployment: Deployment,
     pub(crate) files: Arc<UpdateRequest>,
 }
 
+/// A departure that waits for the two inbound rings to drain.
 struct Leaving {
     departure: Departure,
     is_small_drained: bool,
     is_bulk_drained: bool,
 }
 
+/// The controller's state.
 pub(crate) struct LifeCycle {
     own: Own,
+    /// Invariant: after [`LifeCycle::update_deferrals`], a node that has commands or has joined is
+    /// not tentative.
     flags: MemberFlags,
-    /// [`Start::housekeeping`], until a client has written.
+    /// [`Start::housekeeping`]. Invariant: empty once the history is written.
     housekeeping: Box<[Vec<u8>]>,
+    /// The departure in progress. Invariant: a departure begins only after the previous one has
+    /// ended.
     leaving: Option<Box<Leaving>>,
     /// A fact has changed since the last review.
     is_review_due: bool,
-    /// The time of the next review; `u64::MAX`: only after an event.
+    /// The time of the next review; `u64::MAX` if only an event causes one.
     deadline_us: u64,
 
     // For `seats.rs`.
@@ -222,20 +241,23 @@ pub(crate) struct LifeCycle {
     address: u32,
     /// [`Start::has_met_earlier_release`]
     has_met_earlier_release: bool,
-    /// [`Event::PeerKeepsHistory`] has occurred, so no number is drawn.
+    /// [`Event::PeerKeepsHistory`] has occurred, so this node draws no history id.
     keeps_history: bool,
+    /// [`LifeCycle::defers_commit`]. Invariant: set only while the history is tentative.
     defers_commit: bool,
+    /// [`LifeCycle::defers_proposals`]. Invariant: set only by a review on a leader.
     defers_proposals: bool,
-    /// Seats are due or uncommitted, so each commit causes a review.
+    /// Voter records are due or uncommitted, so each advance of the commit index causes a review.
     awaits_commit: bool,
+    /// The voters whose records are open in the effective members.
     open_seats: Box<[NodeId]>,
 
     // For `list.rs` and `problems.rs`.
     requester: Option<Box<Requester>>,
     awaits_successor: bool,
-    /// Since when no leader is known; `u64::MAX` while one is.
+    /// The time since which this node has had no leader; `u64::MAX` while it has one.
     leaderless_us: u64,
-    /// The earliest time for the next transfer of the leadership.
+    /// The earliest time for the next leadership transfer.
     transfer_us: u64,
 }
 
@@ -272,8 +294,8 @@ impl LifeCycle {
         }
     }
 
-    /// Takes an event, and returns whether the event makes a review due. Inlined, so that a batch
-    /// or a commit costs only the test of a flag.
+    /// Takes an event, and returns whether the event makes a review due. The method is inlined, so
+    /// that a batch or a commit costs only the test of a flag.
     #[inline(always)]
     pub(crate) fn on(&mut self, event: Event<'_>) -> bool {
         let needs_review = match event {
@@ -328,7 +350,7 @@ impl LifeCycle {
         needs_review
     }
 
-    /// Reviews the facts, in the order of the table above.
+    /// Reviews the facts, by the table at the head of this file.
     pub(crate) fn next_action(&mut self, now_us: u64, facts: &Facts<'_>) -> Option<Action> {
         if self.can_leave() {
             return self.leave();
@@ -347,7 +369,7 @@ impl LifeCycle {
         action
     }
 
-    /// Takes the result of the last action, with the facts after it.
+    /// Takes the result of the last action, and the facts after that action.
     pub(crate) fn on_outcome(&mut self, now_us: u64, facts: &Facts<'_>, outcome: Outcome) {
         match outcome {
             Outcome::SeatsPending => {
@@ -363,7 +385,7 @@ impl LifeCycle {
         }
     }
 
-    /// Brings the flags that follow from the role and the list up to date.
+    /// Updates the flags that follow from the role and the list.
     pub(crate) fn update_flags(&mut self, facts: &Facts<'_>) {
         self.flags.is_pending = self.pending_list().is_some();
         self.flags.is_member = facts.is_member;
@@ -372,6 +394,7 @@ impl LifeCycle {
         self.flags.leads = facts.leads;
     }
 
+    /// Ends the departure, and returns its action.
     fn leave(&mut self) -> Option<Action> {
         Some(match self.leaving.take()?.departure {
             Departure::Reset { history, token } => Action::ResetMembers { history, token },
@@ -383,7 +406,7 @@ impl LifeCycle {
         })
     }
 
-    /// Returns whether the new content of the log changes a flag.
+    /// Updates the flags for new content of the log, and returns whether a flag has changed.
     #[cold]
     fn note_content(&mut self, content: Content) -> bool {
         let before = self.flags;
@@ -414,40 +437,42 @@ impl LifeCycle {
         self.deadline_us
     }
 
-    /// Set while the node leaves its group, and so takes no message of a peer.
+    /// The departure in progress. During a departure, the core gets no message of a peer.
     pub(crate) fn departure(&self) -> Option<Departure> {
         self.leaving.as_ref().map(|leaving| leaving.departure)
     }
 
-    /// Whether the ring `in_small` waits for the end of a departure. What it has now is of the new
-    /// group, and a peer that is up is not reported again.
+    /// Whether the stage must leave the ring `in_small` unread until the departure ends. Once the
+    /// ring is drained of the former group, its further events belong to the new group. They must
+    /// not be dropped, because the network stage reports only once that a peer is up.
     pub(crate) fn defers_small_ring(&self) -> bool {
         self.leaving.as_ref().is_some_and(|it| it.is_small_drained)
     }
 
-    /// Whether the next action ends a departure.
+    /// Whether both rings are drained, so that the next action ends the departure.
     pub(crate) fn can_leave(&self) -> bool {
         let leaving = self.leaving.as_ref();
         leaving.is_some_and(|it| it.is_small_drained && it.is_bulk_drained)
     }
 
-    /// Whether the apply stage gets no entry: it could take a snapshot without the drawn number.
+    /// Whether committed entries are withheld from the apply stage. Otherwise the apply stage could
+    /// take a snapshot whose members lack the final history id.
     pub(crate) fn defers_commit(&self) -> bool {
         self.defers_commit
     }
 
-    /// Whether this leader takes no proposal.
+    /// Whether this leader takes no proposals, because its group waits for voter records.
     pub(crate) fn defers_proposals(&self) -> bool {
         self.defers_proposals
     }
 
-    /// Whether the voter's votes and acknowledgements are dropped.
+    /// Whether the voter's record is open, so that the stage drops the voter's promises.
     pub(crate) fn has_open_seat(&self, id: NodeId) -> bool {
         self.open_seats.contains(&id)
     }
 
-    /// Whether this leader waits until a new directory may take a seat. The group must not quiesce
-    /// meanwhile.
+    /// Whether this leader has a new directory that waits for a member's record. The group must not
+    /// quiesce meanwhile, because a quiescent group has no timer for the next review.
     pub(crate) fn awaits_successor(&self) -> bool {
         self.awaits_successor
     }

@@ -1,6 +1,9 @@
-//! Tells the operator what the members wait for (`Status::list_problem`). The first of these is
-//! shown: a restored or new group lacks voters; the majority is lost; a changed list cannot be
-//! followed.
+//! Tells the operator why the group does not proceed (`Status::list_problem`). Only the first
+//! problem that applies is shown:
+//!
+//! 1. A restore or a bootstrap waits for absent voters.
+//! 2. The majority is lost.
+//! 3. The members cannot follow an edited list.
 
 use storage::Member;
 
@@ -9,20 +12,20 @@ use crate::life_cycle::controller::{Facts, LifeCycle, Requester};
 use crate::life_cycle::desired::is_as_listed;
 use crate::life_cycle::reconcile::{Group, Step, lost_quorum};
 
-/// After this many election timeouts without a leader, a node reports that founders are missing, or
-/// that the majority may be lost.
+/// After this many election timeouts without a leader, a node reports that initial members are
+/// missing, or that the majority may be lost. An ordinary election ends sooner.
 const LEADERLESS_TIMEOUTS: u64 = 3;
 
 /// A problem to report to the operator, by severity.
 enum Problem {
-    /// A condition that is to be expected while nodes are started or restarted in turn.
+    /// A condition that is normal while nodes are started or restarted in turn.
     Note(String),
     Warning(String),
     Error(String),
 }
 
 impl LifeCycle {
-    /// Shows the present problem, or none. Returns the time at which to check again.
+    /// Shows the present problem, or clears the last one. Returns the time at which to check again.
     pub(super) fn review_problems(
         &mut self,
         now_us: u64,
@@ -67,8 +70,9 @@ impl LifeCycle {
         report(facts, Some(Problem::Warning(reason)));
     }
 
-    /// The remaining voters cannot be a majority: the other voters are not on the changed list, are
-    /// back without their directories or at other addresses, or have open seats.
+    /// The advice if the remaining voters are no majority. A voter does not remain if it is down
+    /// and the pending list drops it, if it has returned with another directory or address, or if
+    /// its record is open. A voter that is merely down remains, because it may return.
     fn lost_majority(
         &self,
         requester: &Requester,
@@ -85,7 +89,8 @@ impl LifeCycle {
         };
         let (voters, gone) = lost_quorum(group.members.members(), is_gone)?;
         let is_member = group.members.member(self.own.id).is_some();
-        // A learner has the last copy of the log when no voter is left.
+        // A learner gives the advice only if no voter is left. The learner then has the last copy
+        // of the log.
         let advises = facts.votes || is_member && voters == gone;
         let Requester {
             deployment, dir, ..
@@ -93,7 +98,7 @@ impl LifeCycle {
         advises.then(|| deployment.lost_majority(&voters.join(", "), &gone.join(", "), dir))
     }
 
-    /// A listed node is absent, or too few voters have this node's list.
+    /// The advice if a listed node is absent, or if too few voters support this node's list.
     fn unfollowed_list(
         &self,
         requester: &Requester,
@@ -122,7 +127,8 @@ impl LifeCycle {
     }
 }
 
-/// A restored group with empty voters needs the votes of all, and some are absent.
+/// The advice if a restored group has an empty voter, and so needs the votes of all voters, but
+/// some voters are absent.
 fn incomplete_restore(facts: &Facts<'_>, group: &Group<'_>) -> Option<String> {
     let voters = group.members.members().iter().filter(|one| one.voter);
     voters.clone().find(|one| (facts.is_empty_voter)(one.id))?;
@@ -131,6 +137,7 @@ fn incomplete_restore(facts: &Facts<'_>, group: &Group<'_>) -> Option<String> {
     (!absent.is_empty()).then(|| advice::restore_waits(&absent.join(", ")))
 }
 
+/// The advice if the bootstrap waits for voters.
 fn missing_founders(facts: &Facts<'_>) -> Option<String> {
     let ids = facts.members.members().iter().map(|one| one.id);
     let missing = ids.filter(|id| (facts.awaits_founder)(*id));
@@ -138,7 +145,7 @@ fn missing_founders(facts: &Facts<'_>) -> Option<String> {
     (!missing.is_empty()).then(|| advice::founding_waits(&missing.join(", ")))
 }
 
-/// Shows the problem in the status, and logs it once.
+/// Shows the problem in the status, and logs the problem if it is new.
 fn report(facts: &Facts<'_>, problem: Option<Problem>) {
     let text = problem.as_ref().map(|problem| match problem {
         Problem::Note(text) | Problem::Warning(text) | Problem::Error(text) => text.as_str(),

@@ -1,23 +1,28 @@
-//! Seats. A seat is a voter's place in the log: the voter's id, address and directory. A leader
-//! names the directories of the voters in the log, and only named directories count
-//! (`src/life_cycle/rules.rs`).
+//! Decides when a leader writes voter records, and what waits for them. A voter record names the
+//! voter's id, address and directory, and only a named directory counts towards a quorum
+//! (`rules.rs`).
 //!
-//! A new group begins in these steps:
+//! A bootstrap has these steps:
 //!
-//! 1. The first leader commits the first entry of its term. Proposals wait.
-//! 2. The leader appends the members again, with a drawn number and the directory of each voter
-//!    that it has met. The other voters have open seats.
-//! 3. When a node knows that this entry is committed, its history is no longer tentative. The
-//!    node's state machine gets the first entries, and the leader takes proposals. So a node with a
-//!    command or a snapshot is never tentative.
+//! 1. The first leader commits the first entry of its term, because Raft allows no membership
+//!    change before that. Proposals wait.
+//! 2. The leader appends the members again, with a newly drawn history id, and with the directory
+//!    of each voter that it has met. The other voters get open records.
+//! 3. When a node learns that this entry is committed, its history id is final. Only then does the
+//!    node's state machine get entries, and only then does the leader take proposals. So a node
+//!    with a command or a snapshot is never tentative.
 //!
-//! When the voter of an open seat connects, a further entry names the voter's directory. A restored
-//! group has its number already. A group that an earlier release has stored without seats keeps its
-//! number too, and gets its seats when all members have connected.
+//! For example, A and B bootstrap while C is down. Entry 2 names the directories of A and B, and
+//! leaves C's record open. When C connects, it gets the log, but its votes and acknowledgements are
+//! dropped. The leader then appends an entry that names C's directory, and from then on C counts.
 //!
-//! A seat's address counts once it is *confirmed*: the leader has seen the member announce exactly
-//! this address. So a node keeps its vote even if it has always been known by an address other than
-//! its own.
+//! A restored group draws no id, because it has derived its id from the backup. A group with
+//! commands from a release without voter records also keeps its id, and gets its records once all
+//! members have connected.
+//!
+//! A record's address counts once it is *confirmed*: the leader has seen the member announce
+//! exactly this address. So a node keeps its vote even if it has always been known by an address
+//! other than its own.
 
 use storage::{Author, Member, Membership};
 
@@ -28,12 +33,15 @@ use crate::life_cycle::rules::names_empty_voters;
 use crate::types::NodeId;
 use crate::wire::member_status::address_number;
 
-/// How far the seats of the founders have got.
+/// How far the voter records of the initial members have got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The log has no voter records.
     NoSeats,
-    /// The members are as founded or restored, and their last entry is not known to be committed.
+    /// The group still has its initial members, and the last entry with their records is not known
+    /// to be committed.
     Uncommitted,
+    /// The records are committed, or the members have changed since.
     Seated,
 }
 
@@ -48,9 +56,9 @@ impl Phase {
 }
 
 impl LifeCycle {
-    /// Decides whether commits and proposals wait, and whose votes are dropped. While a review is
-    /// due, the stage calls this method after each input, because these decisions cannot wait for
-    /// room in a ring.
+    /// Decides whether the history id is final, whether commits and proposals wait, and whose
+    /// promises are dropped. While a review is due, the stage calls this method after each input.
+    /// The review itself may have to wait for free space in a ring, and these decisions cannot.
     pub(crate) fn update_deferrals(&mut self, facts: &Facts<'_>) {
         let phase = Phase::of(facts);
         if self.flags.is_tentative && self.is_history_final(facts, phase) {
@@ -78,7 +86,7 @@ impl LifeCycle {
         );
     }
 
-    /// Whether no leader can draw another number for this node's history.
+    /// Whether no leader can draw another id for this node's history.
     fn is_history_final(&self, facts: &Facts<'_>, phase: Phase) -> bool {
         let is_in_log = facts.members.index > 0;
         let is_fixed_by_members = match phase {
@@ -89,7 +97,8 @@ impl LifeCycle {
         is_fixed_by_members || self.flags.has_commands || self.own.has_joined
     }
 
-    /// The entry that this leader has to append, as soon as it may change the members.
+    /// The entry with voter records that this leader has to append, as soon as the core allows a
+    /// membership change.
     pub(super) fn due_seats(&self, facts: &Facts<'_>) -> Option<Membership> {
         let members = &facts.members;
         if !facts.leads || members.joint {
@@ -98,9 +107,11 @@ impl LifeCycle {
         let is_due = if members.author().is_none() {
             self.may_seat(facts)
         } else if open_seats(members).next().is_some() {
-            // No membership entry can follow an uncommitted one. So the leader writes no entry
-            // whose commit needs a founder that is still connecting, whether for that founder's
-            // address or for another founder's seat.
+            // No membership entry can follow an uncommitted one. So the leader writes an entry only
+            // if the voters that are up can commit it. For example, of the voters A to E, D and E
+            // have open records, and B and C are down. An entry that named only D could not be
+            // committed, and would block the entry for E. So A waits until both D and E are up. For
+            // the same reason, no address is confirmed while a record is open.
             let is_up = |id| id == self.own.id || facts.met.is_up(id);
             let voters = ids_of(members).voters;
             let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(**id)).count();
@@ -111,12 +122,13 @@ impl LifeCycle {
         is_due.then(|| self.seated(facts))?
     }
 
-    /// Whether a group without seats has had no command of its own.
+    /// Whether a group without voter records has had no command of its own: it is in its bootstrap,
+    /// or was just restored.
     fn is_new(&self, facts: &Facts<'_>) -> bool {
         self.flags.is_tentative || is_restored(&facts.members)
     }
 
-    /// Whether a leader may write the first seats.
+    /// Whether a leader may write the first voter records.
     fn may_seat(&self, facts: &Facts<'_>) -> bool {
         let is_awaited = |member: &Member| self.awaits(facts, member.id);
         let lacks_seats = facts.members.author().is_none();
@@ -124,17 +136,20 @@ impl LifeCycle {
         !waits && self.seated(facts).is_some()
     }
 
-    /// Whether the first seats wait until this member has connected, because its directory may have
-    /// commands from a time without seats. An open seat would not protect these commands, and a
-    /// drawn number would shut the directory out.
+    /// Whether the first voter records wait until this member has connected, because its directory
+    /// may have commands from a release without records.
+    ///
+    /// For example, A, B and C are upgraded from such a release, and C is still down. If C's record
+    /// were open, any directory could take it, and the commands that C has acknowledged would be
+    /// unprotected. A newly drawn history id would even shut C out.
     fn awaits(&self, facts: &Facts<'_>, id: NodeId) -> bool {
         let may_have_commands =
             !self.is_new(facts) || self.has_met_earlier_release && facts.met.get(id).is_some();
         may_have_commands && id != self.own.id && !facts.levels.has_connected(id)
     }
 
-    /// The members with the directories that this node has met. `None`: the membership would be too
-    /// long with the directories.
+    /// The effective members, with the directories that this node has met. In a bootstrap they also
+    /// get a newly drawn history id. `None`: the membership would be too long to encode.
     fn seated(&self, facts: &Facts<'_>) -> Option<Membership> {
         let members = &*facts.members;
         let author = members.author().unwrap_or(match members.index {

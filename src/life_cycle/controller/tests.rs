@@ -1,4 +1,4 @@
-//! The controller alone: a test sets the facts, and plays the consensus stage.
+//! Tests of the controller alone. Each test sets the facts, and plays the consensus stage.
 
 use ringbuf::Waker;
 use storage::{HistoryId, Incarnation};
@@ -10,7 +10,7 @@ use crate::life_cycle::members::open_seats;
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
-/// Node 1 of the founders 1, 2 and 3, which follow their lists.
+/// Node 1 of the initial members 1, 2 and 3, which run with `follow_list`.
 struct Node {
     life_cycle: LifeCycle,
     members: Arc<Membership>,
@@ -22,7 +22,7 @@ struct Node {
 }
 
 impl Node {
-    /// Node 2 has just elected it.
+    /// Node 2 has just elected node 1.
     fn elected() -> Self {
         Self::elected_among("1 2 3")
     }
@@ -67,7 +67,7 @@ impl Node {
         node
     }
 
-    /// The seat of node 3 is open.
+    /// The bootstrap is committed, and the record of node 3 is open.
     fn founded() -> Self {
         let mut node = Self::elected();
         node.write_seats();
@@ -145,7 +145,8 @@ impl Node {
         self.with_facts(|it, facts| it.next_action(0, facts))
     }
 
-    /// Appends the seats, which have to be the next action. Returns the open ones.
+    /// Appends the voter records, which have to be the next action. Returns the ids of the open
+    /// records.
     fn write_seats(&mut self) -> Vec<u32> {
         let mut seats = match self.review() {
             Some(Action::WriteSeats(seats)) => seats,
