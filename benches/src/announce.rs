@@ -29,5 +29,5 @@ const MINUTES: [(&str, f64); 7] = [
     ("own_machine", 0.5),
     ("ring", 1.5),
     ("sessions", 0.5),
-    ("snapshot", 1.0),
+    ("snapshot", 3.0),
 ];

@@ -145,7 +145,7 @@ const LAYERS: &[Layers] = &[
         order: &[
             "access cluster guard join limits pattern resp saves servers shard skew trim unsupported",
             "errors script::claims store",
-            "keyspace members reply table",
+            "bench keyspace members reply table",
             "encoding help own_node",
             "script::library",
             "answer reservations script::call script::step syntax",

@@ -11,6 +11,9 @@
 mod access;
 mod administration;
 mod answer;
+#[cfg(feature = "bench")]
+#[doc(hidden)]
+pub mod bench;
 mod client;
 mod cluster;
 mod commands;

@@ -415,8 +415,7 @@ fn write_numbers<'a>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, HashMap};
-    use std::time::Instant;
+    use std::collections::BTreeMap;
 
     use super::*;
 
@@ -586,72 +585,5 @@ mod tests {
         assert!(error_of(&again).contains("at counter 2: its key is not greater"));
         let many = [&b"COUNTERS"[..], &[0xff; 8]].concat();
         assert!(error_of(&many).contains("unexpected end of file in the length"));
-    }
-
-    /// `cargo test --release -p ringraft-counter --lib -- --ignored --nocapture a_million`
-    #[test]
-    #[ignore = "a benchmark"]
-    fn a_million_counters() {
-        const KEYS: u64 = 1_000_000;
-        const OPS: u64 = 5_000_000;
-        let keys: Vec<Vec<u8>> = (0..KEYS).map(key).collect();
-        let pick = |n: u64, of: u64| {
-            &keys[(n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) as usize % of as usize]
-        };
-        let mut plain: HashMap<Box<[u8]>, i64, RandomState> = HashMap::default();
-        let mut store = Store::default();
-        for key in &keys {
-            plain.insert(key.as_slice().into(), 0);
-            store.insert(key, 0);
-        }
-        for of in [KEYS, 1000] {
-            for _ in 0..3 {
-                let start = Instant::now();
-                for n in 0..OPS {
-                    *plain
-                        .get_mut(pick(n, of).as_slice())
-                        .expect("an existing key") += 1;
-                }
-                let one = start.elapsed();
-                let start = Instant::now();
-                for n in 0..OPS {
-                    store.add(pick(n, of), 1);
-                }
-                let two = start.elapsed();
-                let ns = |time: std::time::Duration| time.as_nanos() as f64 / OPS as f64;
-                println!(
-                    "{of} keys: {:.1} ns in one map, {:.1} ns in shards",
-                    ns(one),
-                    ns(two)
-                );
-            }
-        }
-        for _ in 0..3 {
-            let start = Instant::now();
-            let captured = store.capture();
-            println!("capture of the shards   {:?}", start.elapsed());
-            let (mut longest, mut all) = (std::time::Duration::ZERO, std::time::Duration::ZERO);
-            for n in 0..100_000 {
-                let start = Instant::now();
-                store.add(pick(n, KEYS), 1);
-                longest = longest.max(start.elapsed());
-                all += start.elapsed();
-            }
-            println!("100 000 writes after it {all:?}, the longest {longest:?}");
-            let start = Instant::now();
-            let bytes = written(captured);
-            println!(
-                "sorted and written      {:?}, {} bytes",
-                start.elapsed(),
-                bytes.len()
-            );
-            let start = Instant::now();
-            Store::read(&mut &bytes[..]).expect("a valid snapshot");
-            println!("read                    {:?}", start.elapsed());
-        }
-        let start = Instant::now();
-        let copy = plain.clone();
-        println!("copy of one map         {:?}", start.elapsed());
-        drop(copy);
     }
 }

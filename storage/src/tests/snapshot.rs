@@ -971,30 +971,6 @@ fn found_index(left: &Memory) -> Option<u64> {
     found.snapshot.map(|(id, _)| id.index)
 }
 
-/// Measures the cost of a snapshot on this machine, and prints it. Run with
-/// `--ignored --nocapture`.
-#[test]
-#[ignore = "writes half a GiB"]
-fn what_a_snapshot_costs() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let disk = Disk::new(dir.path());
-    let (log, _) = Log::open(disk, Options::default(), CLUSTER, GROUP, NODE).expect("opened");
-    let snapshots = log.snapshots();
-    let part = payload(1, 1, 1 << 20);
-    let started = std::time::Instant::now();
-    let mut file = snapshots.create(&snapshot_meta(5, 1)).expect("begun");
-    for _ in 0..512 {
-        file.write_all(&part).expect("written");
-    }
-    let id = file.finish().expect("finished");
-    println!("taken in {:?}", started.elapsed());
-    for what in ["verified", "once more"] {
-        let started = std::time::Instant::now();
-        snapshots.verify(id).expect("sound");
-        println!("{what} in {:?}", started.elapsed());
-    }
-}
-
 #[test]
 fn snapshots_removed_by_hand_do_not_count() {
     let memory = Memory::new(1);
