@@ -1,5 +1,5 @@
 //! Rules for the whole repository: which crate may depend on which library, file headers,
-//! paths in documents.
+//! tests that never run, paths in documents.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -206,6 +206,69 @@ fn no_test_is_in_a_target_that_is_never_tested() {
         }
     }
     assert!(seen > 30, "found only {seen} source files");
+}
+
+/// Expands the braces of a word as the shell does: `{a,b}::c` gives `a::c` and `b::c`.
+fn expand_braces(word: &str) -> Vec<String> {
+    let innermost = word.split_once('}').and_then(|(front, after)| {
+        let (before, choices) = front.rsplit_once('{')?;
+        Some((before, choices, after))
+    });
+    let Some((before, choices, after)) = innermost else {
+        return vec![word.to_owned()];
+    };
+    let expand = |choice| expand_braces(&format!("{before}{choice}{after}"));
+    choices.split(',').flat_map(expand).collect()
+}
+
+/// An ignored test runs in the proof, in `tests/released/run`, or in a process that another test of
+/// its file starts. A measurement is a benchmark instead.
+#[test]
+fn every_ignored_test_is_run_by_something() {
+    let read = |file: &Path| fs::read_to_string(root().join(file)).expect("a source file");
+    let proof = read("tests/proof/parts.py".as_ref());
+    let released = read("tests/released/run".as_ref());
+    let released = Vec::from_iter(released.split_whitespace().flat_map(expand_braces));
+    let mut sources = std::collections::BTreeSet::new();
+    for target in CRATES.iter().flat_map(|member| &member.targets) {
+        let main = Path::new(target["src_path"].as_str().expect("a path"));
+        // A build script is in the top folder of its crate, which may hold `target`.
+        if target["kind"][0] != "custom-build" {
+            sources.extend(files(main.parent().expect("a folder"), "rs"));
+        }
+    }
+    let (mut seen, mut never_run) = (0, Vec::new());
+    for file in sources {
+        let text = read(&file);
+        let file = file.strip_prefix(root()).expect("below the root");
+        let mut lines = text.lines().map(str::trim);
+        while lines.any(|line| line.starts_with("#[ignore")) {
+            let name = lines.find_map(|line| line.split_once("fn ")?.1.split('(').next());
+            let name = name.expect("a function follows the attribute");
+            let is_run = if let Ok(module) = file.strip_prefix("tests/released") {
+                let module = module.with_extension("").display().to_string();
+                let module = module.trim_end_matches("/mod").replace('/', "::");
+                released.contains(&format!("{module}::{name}"))
+            } else if file.starts_with("tests/model") {
+                proof.contains("target/model --ignored")
+            } else {
+                let is_word = |c: char| c.is_alphanumeric() || c == '_';
+                proof.split(|c| !is_word(c)).any(|word| word == name)
+            };
+            let as_argument = [format!("\"{name}\""), format!("::{name}\"")];
+            let starts_tests = text.contains("in_its_own_process(") || text.contains("--ignored\"");
+            let is_started = starts_tests && as_argument.iter().any(|it| text.contains(it));
+            if !is_run && !is_started {
+                never_run.push(format!("{}: {name}", file.display()));
+            }
+            seen += 1;
+        }
+    }
+    assert!(seen > 20, "found only {seen} ignored tests");
+    assert!(
+        never_run.is_empty(),
+        "add these tests to tests/proof/parts.py, or make them benchmarks: {never_run:#?}"
+    );
 }
 
 /// Cargo does not discover the targets of these two packages.

@@ -21,6 +21,8 @@ MUTANTS = 'target/debug/examples/mutants --jobs "$JOBS" --seconds 900'
 MODEL = """mkdir -p target
 rustc --edition 2024 --test -O -C codegen-units=1 tests/model/main.rs -o target/model
 target/model --ignored --show-output --test-threads "$JOBS\""""
+PLANNER = """cargo test --release --locked -p ringraft-cli --bin ringraft -- --ignored --show-output \\
+  a_hundred_hosts_with_33000_groups_are_scattered"""
 TESTS = "cargo test --workspace --locked --no-fail-fast"
 LOADED = f""".ci/optimised {TESTS} --no-run
 for _ in $(seq "$(nproc)"); do timeout 2h sh -c 'while :; do :; done' & done
@@ -101,6 +103,7 @@ ZK_BUILT=$PWD/target/proof/zookeeper services/zookeeper/tests/clients/run --seco
         Part("seeds-capacities", f"{BUILD}\n{SIMULATE} --capacities", SEEDS, 300),
         Part("seeds-many-groups", f"{BUILD}\n{SIMULATE} --many-groups", SEEDS, 300),
         Part("model", MODEL, r"^([1-9]\d* states) passed$"),
+        Part("planner", PLANNER, r"^.*: \d+ moves in .*; a pair shares up to \d+ groups$"),
         Part("tests-loaded", LOADED, PROGRAM_PASSED),
         Part("tests-future", FUTURE, PROGRAM_PASSED),
         Part("tests-workstation", WORKSTATION, PROGRAM_PASSED, intended_skips=NOT_ON_A_WORKSTATION),

@@ -86,6 +86,7 @@ class Parts(unittest.TestCase):
         for name, output, expected in [
             ("seeds-operator", "500 seeds passed", ("passed", "500 seeds")),
             ("model", "4 nodes, 1 moves (all), 0 faults: 90 states\n90 states passed", ("passed", "90 states")),
+            ("planner", "ring, 3 zones: 9 moves in 1.20s; a pair shares up to 21 groups", ("passed", "1 checks")),
             ("bugs-tested", "retry_skipped  1  retry skipped: no\n9 of 9 planted bugs were caught", ("passed", "9 of 9 caught")),
             ("chaos", "skipped: power: no qemu\n0 nemeses in 0 s: passed", ("skipped", "skipped: power: no qemu")),
             ("clients-redis", "a  ok (1.5 s): b\nJedis  skipped: c", ("incomplete", "1 checks; 1 left out, first Jedis skipped: c")),

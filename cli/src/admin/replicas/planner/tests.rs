@@ -330,8 +330,7 @@ fn vacancies_are_filled_in_the_zones_that_the_groups_lack_while_there_are_hosts(
     );
 }
 
-/// The figures of `docs/scaling.md`. Run it with
-/// `cargo test --release -p ringraft-cli --bin ringraft a_hundred_hosts -- --ignored --nocapture`.
+/// The figures of `docs/scaling.md`. `tests/proof/run planner` runs this test.
 #[test]
 #[ignore = "takes minutes without --release"]
 fn a_hundred_hosts_with_33000_groups_are_scattered() {
