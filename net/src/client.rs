@@ -69,21 +69,37 @@ impl Deadline {
 
     fn after_stall(limit: Duration) -> Self {
         Self {
-            at: Instant::now() + limit,
+            at: now() + limit,
             after_progress: limit,
         }
     }
 
     fn on_progress(&mut self) {
-        self.at = self.at.max(Instant::now() + self.after_progress);
+        self.at = self.at.max(now() + self.after_progress);
     }
 
     fn time_left(self) -> io::Result<Duration> {
-        match self.at.saturating_duration_since(Instant::now()) {
+        match self.at.saturating_duration_since(now()) {
             Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
             left => Ok(left),
         }
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The clock of this thread's deadlines, if a test has replaced the machine's clock.
+    pub(crate) static TEST_CLOCK: std::cell::OnceCell<Box<dyn Fn() -> Instant>> =
+        const { std::cell::OnceCell::new() };
+}
+
+/// The time by which a [`Deadline`] passes.
+fn now() -> Instant {
+    #[cfg(test)]
+    if let Some(now) = TEST_CLOCK.with(|clock| clock.get().map(|read| read())) {
+        return now;
+    }
+    Instant::now()
 }
 
 impl Client {

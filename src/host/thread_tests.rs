@@ -11,8 +11,8 @@ use test_support::wait::{until, until_some};
 use crate::config::host::{Flush, IdleStrategy, Threads};
 use crate::host::Host;
 use crate::node::Node;
+use crate::node::tests::untimed;
 use crate::state_machine::{Batch, StateMachine};
-use crate::status::Role;
 use crate::types::{Member, NodeId};
 
 const COMMANDS: u64 = 30;
@@ -40,7 +40,7 @@ impl StateMachine for Slow {
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
 }
 
-/// A group of two nodes.
+/// An [`untimed`] group of two nodes.
 struct Pair {
     leader: Node,
     follower: Node,
@@ -55,8 +55,8 @@ impl Pair {
             Member::voter(*id, listener.local_addr().unwrap().to_string())
         };
         let members = Vec::from_iter(listeners.iter().map(member));
-        let nodes = listeners.map(|(id, listener)| {
-            Node::builder(id, dir.path().join(id.0.to_string()), members.clone())
+        let [leader, follower] = listeners.map(|(id, listener)| {
+            untimed::node(&members[id.0 as usize - 1], dir.path())
                 .listener(listener)
                 .one_of_many()
                 .flush(Flush::Never)
@@ -67,11 +67,10 @@ impl Pair {
                 .start(Discard)
                 .unwrap()
         });
-        let leads = |node: &Node| node.status().role == Role::Leader && node.fitness().is_ok();
-        let at = until_some("a leader", || nodes.iter().position(leads));
+        untimed::form(&[&leader, &follower], &members, NodeId(1));
         Self {
-            leader: nodes[at].clone(),
-            follower: nodes[1 - at].clone(),
+            leader,
+            follower,
             _dir: dir,
         }
     }

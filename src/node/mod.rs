@@ -10,7 +10,7 @@ pub(crate) mod import;
 mod sessions;
 mod submit;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod watch;
 
 use std::fmt;

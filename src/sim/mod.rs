@@ -57,6 +57,8 @@ mod tasks;
 mod test_cluster;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod timeout_tests;
 mod trace;
 #[cfg(test)]
 mod transfer_tests;

@@ -204,6 +204,19 @@ impl TestCluster {
         machine: impl Fn(usize) -> M + Send + Sync + 'static,
         options: impl FnOnce(Builder<T>) -> Builder<T>,
     ) -> Self {
+        let mut cluster = Self::prepare(seed, nodes, groups, machine, options);
+        (0..groups).for_each(|group| _ = cluster.leader_of(group));
+        cluster
+    }
+
+    /// A cluster in which no time has passed, so no node has started.
+    pub(super) fn prepare<M: StateMachine, T>(
+        seed: u64,
+        nodes: usize,
+        groups: usize,
+        machine: impl Fn(usize) -> M + Send + Sync + 'static,
+        options: impl FnOnce(Builder<T>) -> Builder<T>,
+    ) -> Self {
         assert!(
             (1..=MAX_NODES).contains(&nodes),
             "{nodes} nodes: 1 to {MAX_NODES} are possible"
@@ -224,16 +237,14 @@ impl TestCluster {
         plan.hosts = MAX_NODES;
         let mut world = World::of(plan, &mut Rng::new(seed), None);
         world.fault_free = true;
-        let mut cluster = Self {
+        Self {
             _own_thread: Current::of(world.number, true).enter(),
             tasks: Tasks::default(),
             world,
             is_cut: vec![false; nodes],
             cut_links: BTreeSet::new(),
             _not_send: PhantomData,
-        };
-        (0..groups).for_each(|group| _ = cluster.leader_of(group));
-        cluster
+        }
     }
 
     /// The node with this id.

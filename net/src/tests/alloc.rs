@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringraft_session::NodeId;
 use test_support::allocator::{Counting, allocations_of_thread};
 
-use super::harness::{CLUSTER, listener};
+use super::harness::{CLUSTER, MAX_STEP, listener};
 use crate::{Config, Event, Lane, Net};
 
 #[global_allocator]
@@ -24,9 +24,12 @@ fn frames_do_not_allocate() {
     two.set_peers(&[(NodeId(1), one.local_addr().expect("bound"))]);
     let body: Arc<[u8]> = vec![7; 60_000].into();
     let mut received = 0u64;
+    // As in `World::until`, no timer of the nodes notices that this thread has stood still.
+    let mut clock = Instant::now();
     let mut round = |count: u64| {
         let (began, mut sent, until) = (Instant::now(), 0, received + count);
         while received < until {
+            let step = Instant::now();
             while sent < count && one.connected(NodeId(2)) {
                 let lane = if sent % 3 == 0 {
                     Lane::Small
@@ -41,11 +44,12 @@ fn frames_do_not_allocate() {
             }
             one.flush();
             for net in [&mut one, &mut two] {
-                net.poll(Instant::now(), Some(Duration::ZERO), &mut |event| {
+                net.poll(clock, Some(Duration::ZERO), &mut |event| {
                     received += u64::from(matches!(event, Event::Frame { .. }));
                 })
                 .expect("well");
             }
+            clock += step.elapsed().min(MAX_STEP);
             assert!(
                 began.elapsed() < Duration::from_secs(20),
                 "{received} of {until}"

@@ -2,11 +2,14 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use ringraft_session::NodeId;
 use socket2::SockRef;
+use test_support::wait::until;
 
 use super::harness::{CLUSTER, World, frame};
 use crate::client;
@@ -148,20 +151,28 @@ fn a_slow_reader_gets_a_long_message_and_a_stalled_one_times_out() {
         .set_recv_buffer_size(128 << 10)
         .expect("a socket");
     let (message, limit) = (vec![7; 4 << 20], Duration::from_secs(2));
-    let reader = thread::spawn(move || {
-        for _ in 0..64 {
-            client
-                .socket()
-                .read_exact(&mut [0; 64 << 10])
-                .expect("read");
-            thread::sleep(limit / 32);
-        }
-        client
+    // Time passes only as the reader reads: the message takes twice the limit, and the buffers of
+    // the sockets hold what is read in a fifth of the limit.
+    let (steps, begin) = (Arc::new(AtomicU32::new(0)), Instant::now());
+    let passed = steps.clone();
+    let clock = move || begin + limit / 32 * passed.load(Ordering::SeqCst);
+    let (is_sent, sent) = mpsc::channel();
+    let sender = thread::spawn(move || {
+        client::TEST_CLOCK.with(|it| _ = it.set(Box::new(clock)));
+        node.send_unless_stalled(&message, limit).expect("it moves");
+        is_sent.send(()).expect("the test waits for it");
+        node.send_unless_stalled(&message, limit)
     });
-    node.send_unless_stalled(&message, limit).expect("it moves");
-    let _open = reader.join().expect("no panic");
-    let error = node
-        .send_unless_stalled(&message, limit)
-        .expect_err("it stalls");
+    for _ in 0..64 {
+        let read = client.socket().read_exact(&mut [0; 64 << 10]);
+        read.expect("read");
+        steps.fetch_add(1, Ordering::SeqCst);
+    }
+    sent.recv().expect("the first message is sent");
+    until("the second message times out", || {
+        steps.fetch_add(1, Ordering::SeqCst);
+        sender.is_finished()
+    });
+    let error = sender.join().expect("no panic").expect_err("it stalls");
     assert_eq!(error.kind(), ErrorKind::TimedOut);
 }

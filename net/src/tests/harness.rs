@@ -18,7 +18,7 @@ pub(super) const CLUSTER: u64 = 0xC1;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The most that the clock advances between two polls of [`World::until`]. On a busy machine the
 /// test's thread stands still for longer, and no timer of the nodes may notice that.
-const MAX_STEP: Duration = Duration::from_millis(2);
+pub(super) const MAX_STEP: Duration = Duration::from_millis(2);
 
 pub(super) type Body = Vec<u8>;
 

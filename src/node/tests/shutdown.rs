@@ -1,4 +1,5 @@
 //! A node shuts down with requests in flight, with and without a quorum, in each thread layout.
+//! The groups are [`untimed`], so a shutdown that waits for a timeout fails its test.
 
 use std::io;
 use std::sync::Arc;
@@ -10,21 +11,21 @@ use tempfile::TempDir;
 use test_support::ports::Ports;
 use test_support::wait::{until, until_some};
 
-use crate::builder::Builder;
 use crate::config::host::Threads;
 use crate::error::{ProposeError, ReadError};
 use crate::flow::links::shared::Stop;
 use crate::host::Host;
-use crate::node::tests::failover::LAYOUTS;
+use crate::node::tests::untimed;
 use crate::node::{Consistency, Node};
 use crate::request::pending::Pending;
 use crate::state_machine::{Batch, CapturedState, StateMachine};
 use crate::types::{Member, NodeId};
 
-/// No test lasts this long, so a shutdown that waits for a timeout fails its test.
-const NEVER: Duration = Duration::from_secs(3_600);
-/// A frozen peer is silent for a much shorter time, and so causes no election.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const LAYOUTS: [Threads; 3] = [
+    Threads::Shared,
+    Threads::SeparateApply,
+    Threads::PerStage { cores: Vec::new() },
+];
 const MAX_REPLAY_TIME: Duration = Duration::from_secs(1);
 /// This command takes long enough for a shutdown to take a snapshot.
 const SLOW: &[u8] = b"slow";
@@ -76,6 +77,19 @@ impl Peer {
         self.machine.is_frozen.store(false, Ordering::SeqCst);
     }
 
+    /// Ends the peer, and waits until `node` has noticed that. A leader that has not noticed it
+    /// might choose the peer as its successor.
+    fn end(&self, node: &Node) {
+        let downs = || {
+            let mut events = node.status().events.into_iter();
+            let found = events.find(|event| event.name == "peer_down");
+            found.map_or(0, |event| event.count)
+        };
+        let before = downs();
+        self.node.abort();
+        until("the end of the peer is noticed", || before < downs());
+    }
+
     /// Ends a frozen peer before it reads another message.
     fn crash(&self) {
         self.node.inner.shared.request_stop(Stop::Now);
@@ -94,26 +108,23 @@ fn with_cluster(threads: Threads, leader: NodeId, test: fn(&Node, &[Peer; 2])) {
     let dir = TempDir::new().expect("a temporary directory");
     let mut ports = Ports::claim();
     let members = three_members(&mut ports);
-    let builder = |id: u32, threads| -> Builder {
-        Node::builder(NodeId(id), dir.path().join(id.to_string()), members.clone())
+    let builder = |at: usize, threads| {
+        untimed::node(&members[at], dir.path())
             .threads(threads)
-            .election_timeout(ELECTION_TIMEOUT)
-            .connection_timeout(10 * ELECTION_TIMEOUT)
-            .proposal_timeout(NEVER)
             .segment_bytes(1 << 20)
             .max_entry_bytes(1 << 10)
     };
-    let quick = builder(1, threads).quick_restart(true);
+    let quick = builder(0, threads).quick_restart(true);
     let node = quick.max_replay_time(MAX_REPLAY_TIME);
     let node = node.start(Machine::default()).expect("the node starts");
-    let peers = [2, 3].map(|id| {
+    let peers = [1, 2].map(|at| {
         let machine = Machine::default();
-        let node = builder(id, Threads::Shared).start(machine.clone());
+        let node = builder(at, Threads::Shared).start(machine.clone());
         let node = node.expect("the peer starts");
         Peer { node, machine }
     });
     let nodes = [&node, &peers[0].node, &peers[1].node];
-    lead(&nodes, leader);
+    untimed::form(&nodes, &members, leader);
     let index = commit(&node, SLOW);
     until("all have the command", || {
         nodes.iter().all(|node| index <= node.applied())
@@ -134,16 +145,6 @@ fn with_each_layout(leaders: &[u32], test: fn(&Node, &[Peer; 2])) {
                 thread.spawn_scoped(scope, run).expect("a thread");
             }
         }
-    });
-}
-
-fn lead(nodes: &[&Node], leader: NodeId) {
-    until("all are voters, and follow that leader", || {
-        for node in nodes.iter().filter(|node| node.leader_term().is_some()) {
-            let _ = (node.transfer_leadership(Some(leader))).and_then(Pending::wait);
-        }
-        let follows = |node: &&Node| node.leader() == Some(leader) && node.fitness().is_ok();
-        nodes.iter().all(follows)
     });
 }
 
@@ -215,7 +216,7 @@ fn a_shutdown_stops_waiting_when_the_peers_end() {
 #[test]
 fn a_node_with_a_quorum_finishes_its_requests() {
     with_each_layout(&[1, 2], |node, [second, third]| {
-        third.node.abort();
+        third.end(node);
         second.freeze();
         let before = node.status();
         let (write, read) = write_and_read(node);
@@ -231,6 +232,17 @@ fn a_node_with_a_quorum_finishes_its_requests() {
     });
 }
 
+/// With the third voter gone, the successor cannot commit without the old leader.
+#[test]
+fn a_leader_in_any_layout_stays_until_its_successor_has_committed() {
+    with_each_layout(&[1], |node, [_, third]| {
+        third.end(node);
+        let before = node.status().last;
+        until_end(begin_shutdown(node));
+        assert!(before < node.status().committed);
+    });
+}
+
 /// The hosts stay connected, so each group has to judge by its own members.
 #[test]
 fn a_group_without_its_peers_ends_beside_a_group_that_has_them() {
@@ -239,20 +251,19 @@ fn a_group_without_its_peers_ends_beside_a_group_that_has_them() {
     let members = three_members(&mut ports);
     let start = |member: &Member| {
         let dir = dir.path().join(member.id.to_string());
-        let host = Host::builder(member.id, dir, &member.addr, "tests").start();
-        host.expect("the host starts")
+        let host = Host::builder(member.id, dir, &member.addr, untimed::CLUSTER);
+        untimed::host(host).start().expect("the host starts")
     };
     let hosts: Vec<Host> = members.iter().map(start).collect();
     let [deserted, sound] = [1, 2].map(|group| {
         [0, 1, 2].map(|at| {
-            let builder = hosts[at].group(group, members.clone()).one_of_many();
-            let builder = builder.election_timeout(ELECTION_TIMEOUT);
-            let node = builder.proposal_timeout(NEVER).start(Machine::default());
+            let builder = hosts[at].group(group, untimed::first_list(&members[at]));
+            let node = untimed::group(builder.one_of_many()).start(Machine::default());
             node.expect("the group opens")
         })
     });
     for nodes in [&deserted, &sound] {
-        lead(&nodes.each_ref(), NodeId(1));
+        untimed::form(&nodes.each_ref(), &members, NodeId(1));
         commit(&nodes[0], b"x");
     }
     for node in &deserted[1..] {

@@ -332,7 +332,7 @@ impl World<'_> {
         disk.fail_at(disk.steps() + self.faults.rng.below(most), fault);
     }
 
-    fn begin_shutdown(&mut self, at: Replica) {
+    pub(crate) fn begin_shutdown(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
         let Some(process) = &node.process else {
             return;

@@ -39,7 +39,9 @@ impl Member {
 
 /// Runs the event loop until `is_over`.
 fn turn_until(env: &Env, mut is_over: impl FnMut() -> bool) {
+    let deadline = std::time::Instant::now() + test_support::wait::DEADLINE;
     while !is_over() {
+        assert!(std::time::Instant::now() < deadline, "the loop never ends");
         env.submit();
         env.reap();
         std::thread::yield_now();

@@ -264,9 +264,9 @@ fn inspecting_an_open_log_changes_no_file() {
         let names = names.map(|entry| entry.expect("an entry").path());
         names.filter(|path| path.extension() == Some("seg".as_ref()))
     };
-    while segments().count() <= log.segments.len() {
-        std::thread::yield_now();
-    }
+    test_support::wait::until("the next segment has its name", || {
+        log.segments.len() < segments().count()
+    });
     let before = picture(dir.path());
     let seen = inspect(dir.path()).expect("read");
     assert_eq!(seen.last_opened_by, Some(std::process::id()));

@@ -291,7 +291,9 @@ pub(crate) fn three_segments() -> (Memory, Log<Memory>) {
 
 /// Polls until the flush is complete.
 pub(crate) fn poll_until_done<D: Dir>(log: &mut Log<D>) {
+    let deadline = std::time::Instant::now() + test_support::wait::DEADLINE;
     while log.poll_flush().expect("no error") != FlushState::Done {
+        assert!(std::time::Instant::now() < deadline, "the flush never ends");
         std::thread::yield_now();
     }
 }

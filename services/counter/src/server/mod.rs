@@ -346,7 +346,15 @@ impl Server {
                     None => std::thread::sleep(DRIVER_INTERVAL),
                 }
             }
-            let is_late = deadline <= Instant::now() || !process::expects_outcomes(&self.node);
+            let is_over = deadline <= Instant::now();
+            let expects_outcomes = process::expects_outcomes(&self.node);
+            if is_over && expects_outcomes {
+                tracing::info!(
+                    connected = self.slots.len(),
+                    "shutdown has timed out waiting for the outcomes of requests"
+                );
+            }
+            let is_late = is_over || !expects_outcomes;
             self.close_where(|connection| {
                 is_late || connection.is_cut_off || !connection.awaits_outcome()
             });

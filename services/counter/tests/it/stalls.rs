@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use test_support::counters::{Cluster, Outcome, incr};
 use test_support::hangs::{self, Hung, Part};
@@ -54,8 +53,6 @@ fn clients_do_not_wait_for_the_shutdown_of_the_node() {
 
 #[test]
 fn the_last_server_does_not_wait_for_a_write_without_a_quorum() {
-    // The first limit of a server that waited for the write would be that of its connections.
-    const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
     let mut cluster = Cluster::start(3);
     cluster.until_caught_up();
     let last = cluster.until_leader();
@@ -66,8 +63,8 @@ fn the_last_server_does_not_wait_for_a_write_without_a_quorum() {
     }
     let write = b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
     client.write_all(write).expect("sent");
-    cluster.info(last).expect("the event loop has had a turn");
-    let begin = Instant::now();
+    cluster.until_info(last, "leader", "0");
     assert!(cluster.terminate(last).success());
-    assert!(begin.elapsed() < DRAIN_TIMEOUT, "{:?}", begin.elapsed());
+    let log = cluster.log(last);
+    assert!(!log.contains("shutdown has timed out"), "{log}");
 }
