@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -16,14 +16,13 @@ use ringraft::StateMachine;
 use ringraft::machine::{DurableState, TestLog};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use tempfile::TempDir;
-use test_support::ports::Ports;
-use test_support::processes::Processes;
 use test_support::programs::example;
 use test_support::skip::skip;
 
 use self::bounds::OUT_OF_BOUNDS;
 use self::database::Database;
 use self::quota::Header;
+use crate::api::Rig;
 use crate::modes::{assert_private, without_umask};
 use crate::{DEADLINE, until_some};
 
@@ -672,7 +671,7 @@ fn the_quota_is_the_lowest_limit_of_the_members_and_decides_which_writes_are_sma
 }
 
 /// Sends a request once. `None`: the answer is missing, or an error.
-fn try_ask(addr: &str, request: &str) -> Option<String> {
+fn try_ask(addr: SocketAddr, request: &str) -> Option<String> {
     let mut socket = TcpStream::connect(addr).ok()?;
     socket.set_read_timeout(Some(DEADLINE)).ok()?;
     socket.write_all(format!("{request}\n").as_bytes()).ok()?;
@@ -681,14 +680,14 @@ fn try_ask(addr: &str, request: &str) -> Option<String> {
 }
 
 /// Makes rounds on the nodes in turn, until `is_over`. A long comment fills the log.
-fn load(addrs: &[String; 3], next: &AtomicU64, done: &AtomicU64, is_over: &AtomicBool) {
+fn load(addrs: &[SocketAddr], next: &AtomicU64, done: &AtomicU64, is_over: &AtomicBool) {
     let (mut addrs, padding) = (addrs.iter().cycle(), "-".repeat(8000));
     while !is_over.load(SeqCst) {
         let mut attempts = 0;
         let [both, rollback, dangling] = round(next.fetch_add(1, SeqCst)).map(|sql| {
             until_some("a write is answered", || {
                 attempts += 1;
-                try_ask(addrs.next()?, &format!("write {sql} /*{padding}*/"))
+                try_ask(*addrs.next()?, &format!("write {sql} /*{padding}*/"))
             })
         });
         let is_repeated = attempts > 3 && both.contains("UNIQUE");
@@ -710,34 +709,27 @@ impl Drop for EndOfLoad<'_> {
 
 #[test]
 fn the_replicas_stay_equal_under_kills_and_after_the_loss_of_a_directory() {
-    let (mut ports, mut processes) = (Ports::claim(), Processes::new());
-    let mut three = || [(); 3].map(|()| format!("127.0.0.1:{}", ports.next()));
-    let (peers, addrs) = (three().join(","), three());
-    let start = |processes: &mut Processes, id: usize, more: &[&str]| {
+    let mut rig = Rig::for_sqlite();
+    let addrs = rig.addresses.clone();
+    let start = |rig: &mut Rig, id: usize, more: &[&str]| {
         let mut command = without_umask("sqlite");
-        command.args(["--id", &id.to_string(), "--peers", &peers]);
-        command.args(["--listen", &addrs[id - 1], "--checkpoint-kib", "256"]);
-        command.args(["--read-timeout-ms", "300"]);
-        command.args(more).arg("--dir").arg(processes.path(id));
-        processes.start(id, &mut command);
+        command.args(["--checkpoint-kib", "256", "--read-timeout-ms", "300"]);
+        rig.start_sqlite(id, command.args(more));
     };
-    let ask = |processes: &Processes, id: usize, request: &str| {
-        processes.until(request, || try_ask(&addrs[id - 1], request))
-    };
-    let status = |processes: &Processes, id: usize| {
-        let text = ask(processes, id, "status");
+    let status = |rig: &Rig, id: usize| {
+        let text = rig.ask(id, "status");
         let numbers = text.split(' ').filter_map(|word| word.parse().ok());
         <[u64; 3]>::try_from(Vec::from_iter(numbers)).expect("first, applied and verified")
     };
-    (1..=3).for_each(|id| start(&mut processes, id, &[]));
+    (1..=3).for_each(|id| start(&mut rig, id, &[]));
     for id in 1..=3 {
-        assert_eq!(ask(&processes, id, &format!("write {SCHEMA}")), "ok 0");
+        assert_eq!(rig.ask(id, &format!("write {SCHEMA}")), "ok 0");
     }
 
     let (next, done, is_over) = (AtomicU64::new(1), AtomicU64::new(0), AtomicBool::new(false));
-    let until_progress = |processes: &Processes| {
+    let until_progress = |rig: &Rig| {
         let end = done.load(SeqCst) + 12;
-        processes.until("the load goes on", || {
+        rig.processes.until("the load goes on", || {
             (done.load(SeqCst) >= end).then_some(())
         });
     };
@@ -745,52 +737,50 @@ fn the_replicas_stay_equal_under_kills_and_after_the_loss_of_a_directory() {
         let _end = EndOfLoad(&is_over);
         (0..4).for_each(|_| _ = scope.spawn(|| load(&addrs, &next, &done, &is_over)));
         for killed in [&[1][..], &[2], &[3], &[1, 2, 3]] {
-            until_progress(&processes);
-            killed.iter().for_each(|id| processes.kill(*id));
+            until_progress(&rig);
+            killed.iter().for_each(|id| rig.processes.kill(*id));
             if killed.len() == 1 {
-                until_progress(&processes);
+                until_progress(&rig);
             }
-            killed.iter().for_each(|id| start(&mut processes, *id, &[]));
+            killed.iter().for_each(|id| start(&mut rig, *id, &[]));
         }
-        processes.until("the logs are compacted", || {
-            (1..=2)
-                .all(|id| status(&processes, id)[0] > 1)
-                .then_some(())
+        rig.processes.until("the logs are compacted", || {
+            (1..=2).all(|id| status(&rig, id)[0] > 1).then_some(())
         });
-        processes.kill(3);
-        fs::remove_dir_all(processes.path(3)).expect("removed");
-        start(&mut processes, 3, &["--rejoin"]);
-        ask(&processes, 3, &format!("read {COUNTS}"));
-        until_progress(&processes);
-        processes.kill(3);
-        start(&mut processes, 3, &[]);
-        until_progress(&processes);
+        rig.processes.kill(3);
+        fs::remove_dir_all(rig.processes.path(3)).expect("removed");
+        start(&mut rig, 3, &["--rejoin"]);
+        rig.ask(3, &format!("read {COUNTS}"));
+        until_progress(&rig);
+        rig.processes.kill(3);
+        start(&mut rig, 3, &[]);
+        until_progress(&rig);
     });
 
     let expected = format!("[[{0},{0}]]", done.load(SeqCst));
     for id in 1..=3 {
-        assert_eq!(ask(&processes, id, &format!("read {COUNTS}")), expected);
-        let [_, applied, _] = status(&processes, id);
-        processes.until("the digests are equal", || {
-            (status(&processes, id)[2] >= applied).then_some(())
+        assert_eq!(rig.ask(id, &format!("read {COUNTS}")), expected);
+        let [_, applied, _] = status(&rig, id);
+        rig.processes.until("the digests are equal", || {
+            (status(&rig, id)[2] >= applied).then_some(())
         });
     }
-    (1..=3).for_each(|id| assert_private(&processes.path(id)));
-    (1..=2).for_each(|id| processes.kill(id));
-    assert_eq!(ask(&processes, 3, &format!("stale {COUNTS}")), expected);
+    (1..=3).for_each(|id| assert_private(&rig.processes.path(id)));
+    (1..=2).for_each(|id| rig.processes.kill(id));
+    assert_eq!(rig.ask(3, &format!("stale {COUNTS}")), expected);
     let endless = format!("{ENDLESS} SELECT count(*) FROM c");
     for (sql, why) in [
         (&*endless, "takes more than 300ms"),
         ("SELECT * FROM pragma_table_info('a')", "PRAGMA table_info"),
         ("SELECT last_insert_rowid()", "in a read"),
     ] {
-        let mut socket = TcpStream::connect(&addrs[2]).expect("it listens");
+        let mut socket = TcpStream::connect(addrs[2]).expect("it listens");
         socket.set_read_timeout(Some(DEADLINE)).expect("set");
         writeln!(socket, "stale {sql}").expect("sent");
         let answer = BufReader::new(socket).lines().next().expect("a line");
         assert!(answer.expect("text").contains(why), "{sql}");
     }
-    let log = processes.log();
+    let log = rig.processes.log();
     assert!(
         log.contains("snapshot restored") && !log.contains("by a fault"),
         "{log}"
@@ -798,37 +788,29 @@ fn the_replicas_stay_equal_under_kills_and_after_the_loss_of_a_directory() {
     println!("{expected} rows");
 }
 
-/// Three processes of the example.
-struct Nodes {
-    processes: Processes,
-    peers: String,
-    addrs: [String; 3],
-    _ports: Ports,
-}
-
-impl Nodes {
-    fn new() -> Self {
-        let mut ports = Ports::claim();
-        let mut three = || [(); 3].map(|()| format!("127.0.0.1:{}", ports.next()));
-        let (peers, addrs) = (three().join(","), three());
-        Self {
-            processes: Processes::new(),
-            peers,
-            addrs,
-            _ports: ports,
-        }
+/// # Three processes of the example
+impl Rig {
+    /// Addresses for the peers and the clients. No process runs.
+    fn for_sqlite() -> Self {
+        let mut rig = Self::new();
+        rig.addresses = (0..3).map(|_| rig.free_address()).collect();
+        rig
     }
 
-    /// Adds the node's arguments to `command`, which ends with the program.
-    fn start(&mut self, id: usize, dir: &Path, command: &mut Command) {
-        command.args(["--id", &id.to_string(), "--peers", &self.peers]);
-        command.args(["--listen", &self.addrs[id - 1]]);
-        command.arg("--dir").arg(dir).env_remove("SQLITE_TMPDIR");
-        self.processes.start(id, command);
+    /// Adds the node's arguments to `command`, which ends with the program, and starts it.
+    fn start_sqlite(&mut self, id: usize, command: &mut Command) {
+        let peers = [1, 2, 3].map(|id| self.addr(id)).join(",");
+        command.args(["--id", &id.to_string(), "--peers", &peers]);
+        command.args(["--listen", &self.addresses[id - 1].to_string()]);
+        command.arg("--dir").arg(self.processes.path(id));
+        self.processes
+            .start(id, command.env_remove("SQLITE_TMPDIR"));
     }
 
+    /// Sends a request to a node until it is answered.
     fn ask(&self, id: usize, request: &str) -> String {
-        (self.processes).until(request, || try_ask(&self.addrs[id - 1], request))
+        let addr = self.addresses[id - 1];
+        self.processes.until(request, || try_ask(addr, request))
     }
 }
 
@@ -849,26 +831,26 @@ fn large_statements_work_on_a_read_only_root() {
         command.args(["--mount", "sh", "-c", READ_ONLY]).arg(dir);
         command
     };
-    let mut nodes = Nodes::new();
-    let trial = confined(&nodes.processes.path(".")).arg("true").output();
+    let mut rig = Rig::for_sqlite();
+    let trial = confined(&rig.processes.path(".")).arg("true").output();
     if !trial.is_ok_and(|it| it.status.success()) {
         return skip("cannot mount in a namespace");
     }
     for id in 1..=3 {
-        let dir = nodes.processes.path(id);
+        let dir = rig.processes.path(id);
         fs::create_dir(&dir).expect("created");
-        nodes.start(id, &dir, confined(&dir).arg(example("sqlite")));
+        rig.start_sqlite(id, confined(&dir).arg(example("sqlite")));
     }
     let create = "write CREATE TABLE IF NOT EXISTS users (id INTEGER PRIMARY KEY, email NOT NULL)";
-    assert_eq!(nodes.ask(1, create), "ok 0");
+    assert_eq!(rig.ask(1, create), "ok 0");
     let users = rows(5000, "x, 'User' || x || '@Example.org'");
-    nodes.ask(1, &format!("write INSERT INTO users {users}"));
+    rig.ask(1, &format!("write INSERT INTO users {users}"));
     let update = "write UPDATE users SET email = lower(email)";
-    assert_eq!(nodes.ask(1, update), "ok 5000");
+    assert_eq!(rig.ask(1, update), "ok 5000");
     let sorted = "read SELECT min(email) FROM \
         (SELECT DISTINCT email, zeroblob(1000) FROM users)";
     for id in 1..=3 {
-        assert_eq!(nodes.ask(id, sorted), r#"[["user1000@example.org"]]"#);
+        assert_eq!(rig.ask(id, sorted), r#"[["user1000@example.org"]]"#);
     }
 }
 
@@ -880,25 +862,25 @@ fn a_huge_write_and_a_full_database_stop_no_node_on_a_small_volume() {
         command.args(["--mount", "sh", "-c", SMALL_VOLUME]).arg(dir);
         command
     };
-    let mut nodes = Nodes::new();
-    let dirs = [1, 2, 3].map(|id| nodes.processes.path(id));
+    let mut rig = Rig::for_sqlite();
+    let dirs = [1, 2, 3].map(|id| rig.processes.path(id));
     fs::create_dir(&dirs[2]).expect("created");
     let trial = confined(&dirs[2]).arg("true").output();
     if !trial.is_ok_and(|it| it.status.success()) {
         return skip("cannot mount in a namespace");
     }
     for id in 1..=2 {
-        nodes.start(id, &dirs[id - 1], &mut Command::new(example("sqlite")));
+        rig.start_sqlite(id, &mut Command::new(example("sqlite")));
     }
-    nodes.start(3, &dirs[2], confined(&dirs[2]).arg(example("sqlite")));
+    rig.start_sqlite(3, confined(&dirs[2]).arg(example("sqlite")));
     let create = "write CREATE TABLE IF NOT EXISTS orders (id, note); \
         CREATE TABLE IF NOT EXISTS report (note)";
-    assert_eq!(nodes.ask(1, create), "ok 0");
+    assert_eq!(rig.ask(1, create), "ok 0");
     let orders = rows(300, "x, hex(zeroblob(500))");
-    nodes.ask(1, &format!("write INSERT INTO orders {orders}"));
+    rig.ask(1, &format!("write INSERT INTO orders {orders}"));
     let probe = "write INSERT INTO report VALUES (zeroblob(9000000)); SELECT abs(1 << 63)";
-    nodes.processes.until("node 3 has recorded its limit", || {
-        let reply = nodes.ask(1, probe);
+    rig.processes.until("node 3 has recorded its limit", || {
+        let reply = rig.ask(1, probe);
         reply.contains("quota of 8388608").then_some(())
     });
 
@@ -911,26 +893,26 @@ fn a_huge_write_and_a_full_database_stop_no_node_on_a_small_volume() {
         format!("INSERT INTO report SELECT max(note) FROM ({sorted} LIMIT 90000)"),
     ] {
         for id in [1, 3] {
-            let reply = nodes.ask(id, &format!("write {sql}"));
+            let reply = rig.ask(id, &format!("write {sql}"));
             assert!(reply.starts_with(NO_ROOM), "{sql}: {reply}");
         }
     }
-    let mut socket = TcpStream::connect(&nodes.addrs[2]).expect("it listens");
+    let mut socket = TcpStream::connect(rig.addresses[2]).expect("it listens");
     writeln!(socket, "read {sorted}").expect("sent");
     let answer = BufReader::new(socket).lines().next().expect("a line");
     assert!(answer.expect("text").contains("half of the free space"));
 
     let add = "write INSERT INTO report VALUES (zeroblob(1000000))";
-    let added = (0..9).take_while(|at| nodes.ask(at % 3 + 1, add) == "ok 1");
+    let added = (0..9).take_while(|at| rig.ask(at % 3 + 1, add) == "ok 1");
     assert_eq!(added.count(), 8);
     for id in 1..=2 {
-        nodes.processes.kill(id);
-        nodes.start(id, &dirs[id - 1], &mut Command::new(example("sqlite")));
+        rig.processes.kill(id);
+        rig.start_sqlite(id, &mut Command::new(example("sqlite")));
     }
     for id in 1..=3 {
-        assert_eq!(nodes.ask(id, "read SELECT count(*) FROM report"), "[[8]]");
-        assert!(nodes.ask(id, add).starts_with(NO_ROOM));
+        assert_eq!(rig.ask(id, "read SELECT count(*) FROM report"), "[[8]]");
+        assert!(rig.ask(id, add).starts_with(NO_ROOM));
     }
-    assert_eq!(nodes.ask(2, "write DELETE FROM report"), "ok 8");
-    assert_eq!(nodes.ask(3, add), "ok 1");
+    assert_eq!(rig.ask(2, "write DELETE FROM report"), "ok 8");
+    assert_eq!(rig.ask(3, add), "ok 1");
 }

@@ -6,12 +6,12 @@ use std::{fs, io};
 use ringraft::admin::{Hosts, MemberChange};
 use ringraft::options::Guard;
 use ringraft::{Batch, Builder, Member, Node, NodeId, ServeOptions, StateMachine};
-use tempfile::TempDir;
 use test_support::network::{self, Network, visit};
 use test_support::sandbox::repeat_test_inside;
 use test_support::wait::{DEADLINE, until};
 
 use super::{Impostor, STRANGER, administers};
+use crate::api::Rig;
 
 #[derive(Default)]
 pub(super) struct Sum(u64);
@@ -37,33 +37,32 @@ fn voter(id: u32) -> Member {
     Member::voter(NodeId(id), addr(id))
 }
 
-/// Four machines, whose connections all come from second addresses.
-struct Site(TempDir);
-
-impl Site {
-    fn create() -> Option<Self> {
+/// # Machines that are network namespaces
+impl Rig {
+    /// Four machines, whose connections all come from second addresses.
+    fn on_machines() -> Option<Self> {
         repeat_test_inside().then(|| {
             Network::create(4).expect("a network");
             for host in 1..=4 {
                 network::dial_from(host, &network::addr(100 + host)).expect("an address");
             }
-            Self(tempfile::tempdir().expect("a directory"))
+            let mut site = Self::new();
+            site.addrs = (1..=4).map(|id| (id, addr(id))).collect();
+            site
         })
     }
 
-    /// Starts a founder if `id` is one of the first three, and otherwise a node that joins.
-    fn start(&self, id: u32, change: impl FnOnce(Builder<Node>) -> Builder<Node> + Send) -> Node {
-        let members = (1..=3).filter(|_| id <= 3).map(voter).collect::<Vec<_>>();
-        let dir = self.0.path().join(id.to_string());
-        visit(id as usize, || {
-            let builder = Node::builder(NodeId(id), dir, members).cluster("site");
-            let builder = builder.addr(addr(id)).segment_bytes(4 << 20);
-            change(builder).start(Sum::default()).expect("it starts")
-        })
+    /// Starts an initial member if `id` is one of the first three, and otherwise a node that joins.
+    fn start_on_machine(&mut self, id: u32, change: impl FnOnce(Builder) -> Builder) -> Node {
+        let members = self.list(if id <= 3 { "1 2 3" } else { "" });
+        let builder = Node::builder(NodeId(id), self.path(id), members).cluster("site");
+        let builder = change(builder.addr(addr(id)).segment_bytes(4 << 20));
+        visit(id as usize, || self.start_exactly(id, builder));
+        self.node(id).clone()
     }
 
-    fn found(&self) -> [Node; 3] {
-        let nodes = [1, 2, 3].map(|id| self.start(id, |it| it));
+    fn bootstrap_on_machines(&mut self) -> [Node; 3] {
+        let nodes = [1, 2, 3].map(|id| self.start_on_machine(id, |it| it));
         nodes.iter().for_each(write);
         nodes
     }
@@ -90,20 +89,24 @@ fn change(by: &Node, change: &MemberChange) {
 
 #[test]
 fn nodes_that_can_dial_each_other_found_a_group_and_replace_a_lost_directory() {
-    let Some(site) = Site::create() else { return };
-    let [_first, _second, third] = site.found();
+    let Some(mut site) = Rig::on_machines() else {
+        return;
+    };
+    let [_first, _second, third] = site.bootstrap_on_machines();
     third.shutdown().expect("it ends");
-    fs::remove_dir_all(site.0.path().join("3")).expect("removed");
-    write(&site.start(3, |it| it.rejoin_with_empty_dir(true)));
+    fs::remove_dir_all(site.path(3)).expect("removed");
+    write(&site.start_on_machine(3, |it| it.rejoin_with_empty_dir(true)));
 }
 
 #[test]
 fn a_member_that_nobody_can_dial_gets_in_and_a_stranger_beside_it_does_not() {
-    let Some(site) = Site::create() else { return };
-    let [first, _second, third] = site.found();
+    let Some(mut site) = Rig::on_machines() else {
+        return;
+    };
+    let [first, _second, third] = site.bootstrap_on_machines();
     third.shutdown().expect("it ends");
     visit(3, || assert!(!Impostor::dial(&addr(1), 3).gets_in()));
-    let third = site.start(3, hidden);
+    let third = site.start_on_machine(3, hidden);
     write(&third);
     visit(3, || {
         assert!(administers(&addr(1), &third.guard()));
@@ -113,7 +116,7 @@ fn a_member_that_nobody_can_dial_gets_in_and_a_stranger_beside_it_does_not() {
 
     // The members of another group prove nothing.
     let members = vec![Member::voter(NodeId(3), "127.0.0.1:7200")];
-    let other = Node::builder(NodeId(3), site.0.path().join("other"), members);
+    let other = Node::builder(NodeId(3), site.file("other"), members);
     let other = other.start(Sum::default()).expect("it starts");
     write(&other);
     visit(3, || assert!(!administers(&addr(1), &other.guard())));
@@ -122,10 +125,12 @@ fn a_member_that_nobody_can_dial_gets_in_and_a_stranger_beside_it_does_not() {
 
 #[test]
 fn a_member_follows_a_leader_whose_addition_it_has_missed() {
-    let Some(site) = Site::create() else { return };
-    let [first, second, third] = site.found();
+    let Some(mut site) = Rig::on_machines() else {
+        return;
+    };
+    let [first, second, third] = site.bootstrap_on_machines();
     third.shutdown().expect("it ends");
-    let fourth = site.start(4, |it| it);
+    let fourth = site.start_on_machine(4, |it| it);
     change(&first, &MemberChange::Add(voter(4)));
     until("node 4 leads", || {
         for node in [&first, &second] {
@@ -135,16 +140,18 @@ fn a_member_follows_a_leader_whose_addition_it_has_missed() {
         }
         fourth.leader() == Some(NodeId(4))
     });
-    let third = site.start(3, |it| it);
+    let third = site.start_on_machine(3, |it| it);
     write(&third);
     assert_eq!(third.leader(), Some(NodeId(4)));
 }
 
 #[test]
 fn a_node_that_waits_to_be_added_drops_strangers_before_it_has_data() {
-    let Some(site) = Site::create() else { return };
-    let [first, _second, _third] = site.found();
-    let fourth = site.start(4, |it| it);
+    let Some(mut site) = Rig::on_machines() else {
+        return;
+    };
+    let [first, _second, _third] = site.bootstrap_on_machines();
+    let fourth = site.start_on_machine(4, |it| it);
     let mut impostor = Impostor::dial(&addr(4), STRANGER);
     impostor.until(|event| matches!(event, net::Event::Frame { .. }).then_some(()));
     let mut session = super::connect(&addr(4), &Guard::default());
@@ -169,16 +176,18 @@ fn a_node_that_waits_to_be_added_drops_strangers_before_it_has_data() {
 
 #[test]
 fn a_key_is_introduced_one_node_at_a_time() {
-    let Some(site) = Site::create() else { return };
-    let mut nodes = site.found();
+    let Some(mut site) = Rig::on_machines() else {
+        return;
+    };
+    let mut nodes = site.bootstrap_on_machines();
     let key = "k".repeat(32);
-    let file = |id: u32| site.0.path().join(format!("key-{id}"));
     for lines in [format!("none\n{key}"), format!("{key}\nnone"), key.clone()] {
         for (at, id) in (1..=3).enumerate() {
             nodes[at].shutdown().expect("it ends");
-            fs::write(file(id), &lines).expect("written");
-            let guard = Guard::shared_key(file(id)).expect("a key");
-            nodes[at] = site.start(id, |it| it.guard(guard));
+            let file = site.file(&format!("key-{id}"));
+            fs::write(&file, &lines).expect("written");
+            let guard = Guard::shared_key(file).expect("a key");
+            nodes[at] = site.start_on_machine(id, |it| it.guard(guard));
             nodes.iter().for_each(write);
         }
     }

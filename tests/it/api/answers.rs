@@ -19,7 +19,7 @@ use ringraft::queue::Completion;
 use ringraft::session::{Session, SessionError};
 use ringraft::{Consistency, NodeId};
 
-use crate::api::{MAX_ENTRY, PLANS, Three, alone, answer, commit, lead, number};
+use crate::api::{MAX_ENTRY, PLANS, Rig, alone, answer, commit, lead, number};
 use crate::{DEADLINE, until};
 
 #[test]
@@ -106,7 +106,7 @@ impl Wake for Flag {
 #[test]
 fn a_completion_queue_yields_commands_in_log_order() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         let readers: Vec<_> = three
             .nodes
             .iter()
@@ -238,7 +238,7 @@ fn the_bytes_of_large_commands_are_limited() {
 
 #[test]
 fn a_follower_names_the_leader() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let named = Some(NodeId(leader as u32 + 1));
     for (at, node) in three.nodes.iter().enumerate() {
@@ -256,7 +256,7 @@ fn a_follower_names_the_leader() {
         }
     }
 
-    let three = Three::start(|builder| builder.forward(false));
+    let three = Rig::three(|builder| builder.forward(false));
     let leader = three.until_leader(&[0, 1, 2]);
     let named = Some(NodeId(leader as u32 + 1));
     let follower = &three.nodes[three.follower_of(leader)];
@@ -268,7 +268,7 @@ fn a_follower_names_the_leader() {
 
 #[test]
 fn a_proposal_for_one_term_is_appended_in_no_other() {
-    let three = Three::start(|builder| builder.max_queued_bytes(MAX_ENTRY));
+    let three = Rig::three(|builder| builder.max_queued_bytes(MAX_ENTRY));
     let propose = |at: usize, term, command: &[u8]| {
         three.nodes[at]
             .propose_in_term(term, command)

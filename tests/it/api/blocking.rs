@@ -109,16 +109,13 @@ impl StateMachine for Blocking {
     }
 }
 
-struct Group {
-    three: Three,
-    leader: usize,
-    term: Term,
-}
-
-impl Group {
-    fn start(threads: &Threads, barrier: &Barrier) -> Self {
+/// # Nodes whose user code blocks
+impl Rig {
+    /// Starts three nodes whose state machines stop at the barrier. Returns the term of their
+    /// leader too.
+    fn blocking_at(barrier: &Barrier, threads: &Threads) -> (Self, Term) {
         let machine = |_: &Journal| Blocking(barrier.clone());
-        let three = Three::start_with(machine, |builder| {
+        let three = Self::three_with(machine, |builder| {
             builder
                 // A leader hands over when its state machine has blocked for ten of these, and a
                 // blocked request times out. Both have to take longer than the test waits.
@@ -129,42 +126,35 @@ impl Group {
                 .forward(false)
         });
         let nodes = &three.nodes;
-        let (leader, term) = until_some("a leader on which all agree", || {
+        let term = until_some("a leader on which all agree", || {
             let leader = nodes.iter().position(|n| n.status().role == Role::Leader)?;
             let id = Some(NodeId(leader as u32 + 1));
             let term = nodes[leader].status().term;
             let agreed = |node: &Node| node.leader() == id && node.status().term == term;
-            nodes.iter().all(agreed).then_some((leader, term))
+            nodes.iter().all(agreed).then_some(term)
         });
-        Self {
-            three,
-            leader,
-            term,
-        }
-    }
-
-    fn leader(&self) -> &Node {
-        &self.three.nodes[self.leader]
+        (three, term)
     }
 
     fn follower(&self) -> &Node {
-        &self.three.nodes[(self.leader + 1) % 3]
+        self.node(self.leader_id() % 3 + 1)
     }
 
     /// The leader's heartbeats reach the follower, and its answers the leader, repeatedly, and no
     /// other leader is elected.
-    fn heartbeats_go_on(&self, what: &str) {
-        let follower = self.follower().status().id;
+    fn heartbeats_go_on(&self, term: Term, what: &str) {
+        let (leader, follower) = (self.leader(), self.follower());
+        let follower_id = follower.status().id;
         for round in 0..ROUNDS {
             let mark = round.to_le_bytes();
-            let attached = self.follower().set_ack_metadata(&mark);
+            let attached = follower.set_ack_metadata(&mark);
             attached.expect("it is short");
             until(format!("{what}: heartbeat {round} is answered"), || {
-                for node in &self.three.nodes {
-                    assert_eq!(node.status().term, self.term, "{what}: an election");
+                for node in &self.nodes {
+                    assert_eq!(node.status().term, term, "{what}: an election");
                 }
-                let peers = self.leader().status().peers;
-                let heard = peers.iter().find(|peer| peer.id == follower);
+                let peers = leader.status().peers;
+                let heard = peers.iter().find(|peer| peer.id == follower_id);
                 heard.is_some_and(|peer| peer.ack_metadata == mark)
             });
         }
@@ -175,7 +165,7 @@ impl Group {
 fn a_state_machine_that_blocks_on_the_leader_causes_no_election() {
     with_each_plan(|threads| {
         let barrier = Barrier::default();
-        let group = Group::start(threads, &barrier);
+        let (group, term) = Rig::blocking_at(&barrier, threads);
         for what in ["apply", "query", "snapshot"] {
             let opener = barrier.shut(what);
             let node = group.leader();
@@ -194,7 +184,7 @@ fn a_state_machine_that_blocks_on_the_leader_causes_no_election() {
                 }
             };
             barrier.until_user_code_blocks();
-            group.heartbeats_go_on(&format!("{what}, {threads:?}"));
+            group.heartbeats_go_on(term, &format!("{what}, {threads:?}"));
             drop(opener);
             assert!(succeeds(), "{what}");
         }
@@ -207,9 +197,9 @@ fn a_state_machine_that_blocks_after_an_election_does_not_cost_the_leadership() 
         for what in ["new_term", "leader_start"] {
             let barrier = Barrier::default();
             let opener = barrier.shut(what);
-            let group = Group::start(threads, &barrier);
+            let (group, term) = Rig::blocking_at(&barrier, threads);
             barrier.until_user_code_blocks();
-            group.heartbeats_go_on(&format!("{what}, {threads:?}"));
+            group.heartbeats_go_on(term, &format!("{what}, {threads:?}"));
             drop(opener);
         }
     });
@@ -220,7 +210,7 @@ fn a_state_machine_that_blocks_after_an_election_does_not_cost_the_leadership() 
 fn a_blocking_callback_delays_no_heartbeat() {
     with_each_plan(|threads| {
         let (barrier, barrier_of_machine) = (Barrier::default(), Barrier::default());
-        let group = Group::start(threads, &barrier_of_machine);
+        let (group, term) = Rig::blocking_at(&barrier_of_machine, threads);
         for what in ["callback", "refused callback", "notify"] {
             let opener = barrier.shut(what);
             let its = barrier.clone();
@@ -267,7 +257,7 @@ fn a_blocking_callback_delays_no_heartbeat() {
                 }
             }
             barrier.until_user_code_blocks();
-            group.heartbeats_go_on(&format!("{what}, {threads:?}"));
+            group.heartbeats_go_on(term, &format!("{what}, {threads:?}"));
             drop(opener);
             if let Some((thread, wake)) = reader {
                 drop(wake);

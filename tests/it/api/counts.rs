@@ -60,7 +60,7 @@ fn a_slow_call_of_the_state_machine_shows_in_the_status() {
 
 #[test]
 fn elections_are_counted() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let leads = |node: &Node| {
         let events = node.status().events;
         let leads = events.into_iter().find(|event| event.name == "leads");

@@ -60,7 +60,7 @@ fn all(mut events: Events) -> Vec<Event> {
 #[test]
 fn leaderships_are_reported_in_order_and_end_with_the_node() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         let first = three.until_leader(&[0, 1, 2]);
         let left: Vec<usize> = (0..3).filter(|&at| at != first).collect();
         let awaited = three.nodes[left[0]].events();
@@ -90,7 +90,7 @@ fn leaderships_are_reported_in_order_and_end_with_the_node() {
 
 #[test]
 fn a_transfer_of_leadership_is_reported_on_both_sides() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let (old, new) = until_some("a transfer succeeds", || {
         let old = three.until_leader(&[0, 1, 2]);
         let new = three.follower_of(old);
@@ -111,17 +111,17 @@ fn a_transfer_of_leadership_is_reported_on_both_sides() {
 
 #[test]
 fn peers_come_and_go_in_order() {
-    let mut nodes = Nodes::new();
-    nodes.start(1, &[1, 2, 3]);
-    let mut events = nodes.node(1).events();
+    let mut rig = Rig::named();
+    rig.start(1, "1 2 3");
+    let mut events = rig.node(1).events();
     let mut seen = Vec::new();
     for _ in 0..2 {
-        nodes.start(2, &[1, 2, 3]);
+        rig.start(2, "1 2 3");
         seen.extend(until_event(
             &mut events,
             |kind| matches!(kind, EventKind::PeerUp { peer } if peer.0 == 2),
         ));
-        nodes.stop(2);
+        rig.stop(2);
         seen.extend(until_event(
             &mut events,
             |kind| matches!(kind, EventKind::PeerDown { peer } if peer.0 == 2),
@@ -138,16 +138,16 @@ fn peers_come_and_go_in_order() {
 
 #[test]
 fn committed_members_are_reported_learners_too_and_a_removed_node_hears_of_it() {
-    let mut nodes = Nodes::new();
-    nodes.start(1, &[1]);
-    nodes.start(2, &[]);
-    nodes.add(2);
-    nodes.remove(2);
-    let mut events = nodes.node(2).events();
+    let mut rig = Rig::named();
+    rig.start(1, "1");
+    rig.start(2, "");
+    rig.add(2);
+    rig.remove(2);
+    let mut events = rig.node(2).events();
     until_event(&mut events, |kind| matches!(kind, EventKind::Removed));
 
     let alone = |kind: &EventKind| matches!(kind, EventKind::MembersCommitted(members) if members.list.len() == 1);
-    let events = until_event(&mut nodes.node(1).events(), alone);
+    let events = until_event(&mut rig.node(1).events(), alone);
     let mut lists = Vec::new();
     let mut has_caught_up = false;
     for event in events {
@@ -223,7 +223,7 @@ fn a_slow_listener_delays_nothing_and_learns_how_many_events_it_missed() {
 
 #[test]
 fn one_thread_follows_many_nodes_until_the_last_has_ended() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let mut merged = three.nodes[0].events();
     merged.merge(three.nodes[1].events());
     merged.merge(three.nodes[2].events());

@@ -14,7 +14,7 @@ use ringraft::sim::TestCluster;
 use ringraft::{Batch, CapturedState, Consistency, Index, Node, NodeId, StateMachine};
 
 use super::on_disk::{Tally, fill_and_snapshot, start_single};
-use super::{DEADLINE, Places, Three, answer, commit, lead, until, until_some};
+use super::{DEADLINE, Places, Rig, answer, commit, lead, until, until_some};
 
 /// Emits each word of a command. `wait` sets a timer of a minute for its session, `now` one that is
 /// due at once.
@@ -287,7 +287,7 @@ fn a_waiting_subscriber_is_told_that_its_node_was_removed() {
         }
     }
 
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     lead(&three.nodes, 1);
     let position = commit_and_position(&three.nodes[2], b"before");
     let mut feed = three.nodes[2].subscribe_at(position).expect("it runs");

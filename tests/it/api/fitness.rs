@@ -8,8 +8,8 @@ use test_support::programs::ringraft;
 
 use super::*;
 
-fn quiescent_group() -> Three {
-    let three = Three::start(|builder| {
+fn quiescent_group() -> Rig {
+    let three = Rig::three(|builder| {
         builder
             .election_timeout(Duration::from_millis(400))
             .rest_after(Duration::from_secs(1))
@@ -18,7 +18,7 @@ fn quiescent_group() -> Three {
     three
 }
 
-fn until_fit_and_quiescent(three: &Three) {
+fn until_fit_and_quiescent(three: &Rig) {
     until("all are fit and quiescent", || {
         three
             .nodes

@@ -1,10 +1,12 @@
 //! Commands and reads on one node and on three, without faults except a lost quorum.
 
-use ringraft::Consistency;
+use std::io;
+
 use ringraft::error::{ProposeError, ReadError};
 use ringraft::status::{PeerStatus, Role};
+use ringraft::{Batch, Consistency, Node, StateMachine};
 
-use crate::api::{Journal, MAX_ENTRY, PLANS, Three, alone, answer, commit, number, read};
+use crate::api::{Call, Journal, MAX_ENTRY, PLANS, Rig, alone, answer, commit, number, read};
 use crate::until;
 
 #[test]
@@ -45,7 +47,7 @@ fn a_group_of_one_commits_by_itself_and_numbers_its_entries() {
 #[test]
 fn every_node_accepts_commands_and_all_apply_the_same() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         let mut under_way = Vec::new();
         for n in 0..200u32 {
             for (at, node) in three.nodes.iter().enumerate() {
@@ -79,7 +81,7 @@ fn every_node_accepts_commands_and_all_apply_the_same() {
 /// commands.
 #[test]
 fn a_leader_at_its_limit_answers_forwarded_commands_and_keeps_leading() {
-    let three = Three::start(|builder| {
+    let three = Rig::three(|builder| {
         builder
             .max_batch_bytes(2 << 10)
             .max_append_bytes(2 << 10)
@@ -108,7 +110,7 @@ fn a_leader_at_its_limit_answers_forwarded_commands_and_keeps_leading() {
 
 #[test]
 fn long_commands_go_through_rings_segments_and_wire() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let long = |seed: u8, len: usize| (0..len).map(|n| n as u8 ^ seed).collect::<Vec<u8>>();
     // 60 times 64 KiB: several segments of 1 MiB.
@@ -143,7 +145,7 @@ fn long_commands_go_through_rings_segments_and_wire() {
 #[test]
 fn a_linearizable_read_on_any_node_sees_what_any_other_acknowledged() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         for n in 1..=60 {
             commit(&three.nodes[n % 3], b"+");
             let seen = read(
@@ -173,7 +175,7 @@ fn a_linearizable_read_on_any_node_sees_what_any_other_acknowledged() {
 #[test]
 fn without_a_quorum_only_stale_reads_are_answered() {
     // The read's timeout is far beyond the two election timeouts in which the leader steps down.
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     commit(&three.nodes[0], b"+");
     let left = three.until_leader(&[0, 1, 2]);
     assert_eq!(read(&three.nodes[left], Consistency::Linearizable), 1);
@@ -207,7 +209,7 @@ fn without_a_quorum_only_stale_reads_are_answered() {
 
 #[test]
 fn ack_metadata_reaches_the_leader() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     // On a slow machine the leader may change at any time.
     let until_heard = |attached: &dyn Fn(u32) -> Vec<u8>| {
         until("a leader has heard from both", || {
@@ -235,4 +237,61 @@ fn ack_metadata_reaches_the_leader() {
         assert!(refused.contains("65 bytes"), "{refused}");
     }
     until_heard(&|_| vec![b'x'; 64]);
+}
+
+/// Fails at the command that is its own byte, which ends its node without a leadership transfer.
+struct Mortal(Journal, u8);
+
+impl StateMachine for Mortal {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, _)) = batch.next() {
+            if entry.command == [self.1] {
+                return Err(io::Error::other("the test ends this node"));
+            }
+            let call = Call::Applied(entry.index, entry.command.to_vec());
+            self.0.record(call);
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+}
+
+#[test]
+fn acknowledged_commands_survive_the_failure_of_the_leader() {
+    // A retry may apply a command again, which the comparison at the end allows for.
+    let commit = |node: &Node, command: u8| {
+        until("a command is committed", || {
+            node.propose(&[command]).and_then(answer).is_ok()
+        });
+    };
+    for threads in PLANS {
+        let mut three = Rig::new();
+        let start = |three: &mut Rig, at: usize, fatal: u8| {
+            let (builder, journal) = (three.places.founder(at), Journal::default());
+            let machine = Mortal(journal.clone(), fatal);
+            let node = builder.threads(threads.clone()).start(machine);
+            three.insert(at as u32 + 1, node.expect("the node starts"), journal);
+        };
+        (0..3).for_each(|at| start(&mut three, at, at as u8));
+        for (node, command) in three.nodes.iter().zip(*b"abc") {
+            commit(node, command);
+        }
+        let at = three.until_leader(&[0, 1, 2]);
+        let (leader, follower) = (&three.nodes[at], &three.nodes[three.follower_of(at)]);
+        commit(follower, at as u8);
+        until("the leader has failed", || leader.status().error.is_some());
+        leader.shutdown().expect_err("it reports its fault");
+
+        commit(follower, b'd');
+        start(&mut three, at, u8::MAX);
+        for (node, journal) in three.nodes.iter().zip(&three.journals) {
+            until("it has caught up", || {
+                node.until_caught_up().and_then(answer).is_ok()
+            });
+            let mut commands = journal.commands().concat();
+            commands.dedup();
+            assert_eq!(commands, [b'a', b'b', b'c', at as u8, b'd']);
+        }
+    }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use ringraft::Node;
 use ringraft::error::{ProposeError, WaitError};
 
-use super::hosts::{Hosts, commit};
-use super::{DEADLINE, Machine};
+use super::hosts::commit;
+use super::{DEADLINE, Machine, Rig};
 
 /// A group with one member, and one command.
-fn open(hosts: &Hosts, at: usize, id: u32) -> Node {
-    let group = hosts.hosts[at].group(id, vec![hosts.members[at].clone()]);
+fn open(hosts: &Rig, at: usize, id: u32) -> Node {
+    let group = hosts.hosts[at].group(id, vec![hosts.places.members[at].clone()]);
     let node = group
         .one_of_many()
         .start(Machine::default())
@@ -22,7 +22,7 @@ fn open(hosts: &Hosts, at: usize, id: u32) -> Node {
 
 #[test]
 fn a_wait_ends_with_an_answer_or_at_its_limit_and_is_refused_on_a_thread_of_the_host() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let node = open(&hosts, 0, 0);
     let queues = [
         node.completion_queue(|| ()),
@@ -55,7 +55,7 @@ fn a_wait_ends_with_an_answer_or_at_its_limit_and_is_refused_on_a_thread_of_the_
 #[test]
 fn a_sleeping_reader_gets_each_answer_of_each_group_once_and_in_order() {
     const COMMANDS: u64 = 200;
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let early = open(&hosts, 0, 0);
     let (wake, woken) = mpsc::channel();
     let queue = hosts.hosts[0].completion_queue(move || _ = wake.send(()));
@@ -87,7 +87,7 @@ fn a_sleeping_reader_gets_each_answer_of_each_group_once_and_in_order() {
 
 #[test]
 fn groups_take_turns_and_answers_outlive_their_group() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let mut queue = hosts.hosts[0]
         .completion_queue(|| ())
         .expect("the first one");
@@ -104,7 +104,7 @@ fn groups_take_turns_and_answers_outlive_their_group() {
 
 #[test]
 fn a_queue_serves_only_its_host_and_counts_in_each_group() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let (own, foreign) = (open(&hosts, 0, 1), open(&hosts, 1, 2));
     let another = || hosts.hosts[0].completion_queue(|| ());
     let _of_group = own.completion_queue(|| ());

@@ -11,52 +11,37 @@ use ringraft::error::{ProposeError, ShutdownError};
 use ringraft::options::{Flush, Group};
 use ringraft::status::Role;
 use ringraft::{Batch, Builder, Consistency, Host, Index, Member, Node, NodeId, StateMachine};
-use tempfile::TempDir;
-use test_support::ports::Ports;
 
 use super::harness::small_group;
-use super::{DEADLINE, Journal, Machine, PLANS, Places, answer, number, three_members, until};
+use super::{DEADLINE, Journal, Machine, PLANS, Places, Rig, answer, number, three_members, until};
 
-/// Three hosts, and the address of each.
-pub(super) struct Hosts {
-    pub(super) hosts: Vec<Host>,
-    pub(super) members: Vec<Member>,
-    dir: TempDir,
-    _ports: Ports,
-}
+const CLUSTER: &str = "tests";
 
-impl Hosts {
-    pub(super) fn start() -> Self {
-        let Places {
-            dir,
-            members,
-            ports,
-        } = Places::new();
-        let stopped = Self {
-            hosts: Vec::new(),
-            members,
-            dir,
-            _ports: ports,
-        };
-        stopped.start_again()
+/// # Hosts and their groups
+impl Rig {
+    /// Three hosts without a group.
+    pub(super) fn three_hosts() -> Self {
+        let mut hosts = Self::new();
+        hosts.start_hosts(CLUSTER);
+        hosts
     }
 
-    /// Starts the same hosts again, after all have been shut down.
-    fn start_again(mut self) -> Self {
-        let hosts = self.members.iter().map(|member| {
-            let path = self.dir.path().join(format!("host-{}", member.id));
-            host_builder(member, path).start().expect("the host starts")
-        });
-        self.hosts = hosts.collect();
-        self
+    /// Starts a host for each of the members in `places`. Earlier hosts must have been shut down.
+    pub(super) fn start_hosts(&mut self, cluster: &str) {
+        let start = |member: &Member| {
+            let builder = Host::builder(member.id, self.path(member.id.0), &member.addr, cluster);
+            builder.start().expect("the host starts")
+        };
+        self.hosts = self.places.members.iter().map(start).collect();
     }
 
     pub(super) fn group_dir(&self, at: usize, id: u32) -> PathBuf {
-        self.dir.path().join(format!("host-{}/group-{id}", at + 1))
+        self.path(at as u32 + 1).join(format!("group-{id}"))
     }
 
+    /// The builder of a group on the host `at`, with all hosts as its members.
     pub(super) fn group(&self, at: usize, id: u32) -> Builder<Group> {
-        group_on(&self.hosts[at], id, &self.members)
+        group_on(&self.hosts[at], id, &self.places.members)
     }
 
     fn open(&self, at: usize, id: u32) -> Node {
@@ -71,7 +56,7 @@ impl Hosts {
 }
 
 pub(super) fn host_builder(member: &Member, path: PathBuf) -> Builder<Host> {
-    Host::builder(member.id, path, &member.addr, "tests")
+    Host::builder(member.id, path, &member.addr, CLUSTER)
 }
 
 pub(super) fn group_on(host: &Host, id: u32, members: &[Member]) -> Builder<Group> {
@@ -134,12 +119,12 @@ fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
 
 #[test]
 fn a_group_that_was_copied_without_its_journal_heals_from_its_peers() {
-    let hosts = Hosts::start();
+    let mut hosts = Rig::three_hosts();
     let groups: Vec<Vec<Node>> = (0..8).map(|id| hosts.open_all(id)).collect();
     groups
         .iter()
         .for_each(|group| _ = commit(&group[0], b"first"));
-    let [folder, copy] = ["host-3/group-0", "copy"].map(|name| hosts.dir.path().join(name));
+    let (folder, copy) = (hosts.group_dir(2, 0), hosts.file("copy"));
     until("the copy needs the journal", || {
         let propose = |group: &Vec<Node>| group[0].propose(b"x").ok();
         let pending: Vec<_> = groups.iter().filter_map(propose).collect();
@@ -161,7 +146,7 @@ fn a_group_that_was_copied_without_its_journal_heals_from_its_peers() {
     std::fs::remove_dir_all(&folder).expect("removed");
     std::fs::rename(&copy, &folder).expect("moved");
 
-    let hosts = hosts.start_again();
+    hosts.start_hosts(CLUSTER);
     let copied = hosts.open(2, 0);
     assert!(copied.status().healing);
     let _others = [0, 1].map(|at| hosts.open(at, 0));
@@ -171,7 +156,7 @@ fn a_group_that_was_copied_without_its_journal_heals_from_its_peers() {
 
 #[test]
 fn a_state_machine_that_panics_ends_its_group_and_no_other() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let groups: Vec<Vec<Node>> = (0..4).map(|id| hosts.open_all(id)).collect();
     for group in &groups {
         assert_eq!(commit(&group[0], b"x"), 1);
@@ -198,7 +183,7 @@ fn a_state_machine_that_panics_ends_its_group_and_no_other() {
 
 #[test]
 fn a_group_opens_and_closes_while_the_others_run() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let steady = hosts.open_all(1);
     for round in 1..=5 {
         let nodes = hosts.open_all(7);
@@ -217,8 +202,8 @@ fn a_group_opens_and_closes_while_the_others_run() {
     let late = late.expect_err("the host has ended").to_string();
     assert!(late.contains("has been shut down"), "{late}");
     // Directory and address are free.
-    for member in &hosts.members {
-        let path = hosts.dir.path().join(format!("host-{}", member.id));
+    for member in &hosts.places.members {
+        let path = hosts.path(member.id.0);
         host_builder(member, path).start().expect("it starts again");
     }
 }
@@ -239,7 +224,7 @@ fn a_shutdown_returns_when_the_state_machine_is_dropped() {
             std::thread::sleep(Duration::from_millis(300));
         }
     }
-    let (hosts, held) = (Hosts::start(), Arc::new(()));
+    let (hosts, held) = (Rig::three_hosts(), Arc::new(()));
     let machine = Slow {
         _held: held.clone(),
     };
@@ -252,9 +237,9 @@ fn a_shutdown_returns_when_the_state_machine_is_dropped() {
 
 #[test]
 fn many_groups_flush_through_a_journal_that_a_clean_end_removes() {
-    let hosts = Hosts::start();
+    let mut hosts = Rig::three_hosts();
     let groups: Vec<Vec<Node>> = (0..8).map(|id| hosts.open_all(id)).collect();
-    let journal = |host: usize| hosts.dir.path().join(format!("host-{host}/journal-0"));
+    let journal = |host| hosts.path(host).join("journal-0");
     let mut last = [0; 8];
     until("the groups flush at the same time", || {
         std::thread::scope(|scope| {
@@ -268,7 +253,7 @@ fn many_groups_flush_through_a_journal_that_a_clean_end_removes() {
         host.shutdown().expect("an orderly shutdown");
     }
     assert!((1..=3).all(|host| !journal(host).exists()));
-    let hosts = hosts.start_again();
+    hosts.start_hosts(CLUSTER);
     for (id, last) in (0..).zip(last) {
         assert_eq!(commit(&hosts.open_all(id)[0], b"x"), last + 1);
     }
@@ -276,7 +261,7 @@ fn many_groups_flush_through_a_journal_that_a_clean_end_removes() {
 
 #[test]
 fn a_group_needs_only_a_majority_of_the_hosts_that_have_it_open() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let [first, second] = [0, 1].map(|at| {
         let group = hosts.group(at, 3).found_with_all(false);
         group.start(Machine::default()).expect("the group opens")
@@ -297,7 +282,7 @@ fn a_group_needs_only_a_majority_of_the_hosts_that_have_it_open() {
 
 #[test]
 fn a_blocked_state_machine_with_its_own_thread_delays_no_other_group() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let steady = hosts.open_all(1);
     assert_eq!(commit(&steady[0], b"x"), 1);
     let journal = Journal::default();
@@ -323,7 +308,7 @@ fn a_blocked_state_machine_with_its_own_thread_delays_no_other_group() {
 /// The two may share the thread, which would wait for itself until the time limit of the request.
 #[test]
 fn user_code_cannot_wait_for_another_group_of_its_host() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let (one, other) = (hosts.open_all(1), hosts.open_all(2));
     assert_eq!(commit(&other[0], b"x"), 1);
     one[0].wait_for_leader(DEADLINE).expect("a leader");
@@ -389,7 +374,7 @@ impl StateMachine for Unreachable {
 
 #[test]
 fn a_host_gives_up_on_a_state_machine_that_hangs_in_open() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let host = &hosts.hosts[0];
     let steady = hosts.open(0, 1);
     let group = hosts.group(0, 2).proposal_timeout(Duration::from_secs(1));
@@ -404,15 +389,15 @@ fn a_host_gives_up_on_a_state_machine_that_hangs_in_open() {
         assert_eq!(stages, &["open"], "{error}");
         let late = steady.propose(b"x").expect_err("the others have ended");
         assert_eq!(late, ProposeError::Stopped);
-        let in_use = host_builder(&hosts.members[0], hosts.dir.path().join("host-1")).start();
+        let in_use = host_builder(&hosts.places.members[0], hosts.path(1)).start();
         let in_use = in_use.expect_err("one of its groups is being opened");
         assert!(in_use.to_string().contains("in use"), "{in_use}");
         drop(release);
         let _ = opener.join().expect("no panic"); // The group closes with its last handle.
     });
     until("a second call succeeds", || host.shutdown().is_ok());
-    let path = hosts.dir.path().join("host-1");
-    host_builder(&hosts.members[0], path)
+    let path = hosts.path(1);
+    host_builder(&hosts.places.members[0], path)
         .start()
         .expect("directory and address are free");
 }
@@ -420,12 +405,12 @@ fn a_host_gives_up_on_a_state_machine_that_hangs_in_open() {
 /// Groups are opened until the host refuses; none of them may keep it from ending.
 #[test]
 fn a_host_shuts_down_while_groups_are_being_opened() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let host = &hosts.hosts[0];
     std::thread::scope(|scope| {
         let openers: Vec<_> = (0..2)
             .map(|opener| {
-                let members = &hosts.members;
+                let members = &hosts.places.members;
                 scope.spawn(move || {
                     let open = |id| group_on(host, id, members).start(Machine::default());
                     let mut nodes = Vec::new(); // A group closes with its last handle.
@@ -450,7 +435,7 @@ fn a_host_shuts_down_while_groups_are_being_opened() {
 
 #[test]
 fn a_host_refuses_what_would_mix_groups_or_clusters() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let _open = hosts.open(0, 5);
     let refused = |group: Builder<Group>| {
         group
@@ -461,13 +446,13 @@ fn a_host_refuses_what_would_mix_groups_or_clusters() {
     let twice = refused(hosts.group(0, 5));
     assert!(twice.contains("group 5 is open on this host"), "{twice}");
 
-    let other = hosts.members[1..].to_vec();
+    let other = hosts.places.members[1..].to_vec();
     let not_a_member = refused(group_on(&hosts.hosts[0], 6, &other));
     assert!(not_a_member.contains("not in the list"), "{not_a_member}");
     assert_eq!(hosts.hosts[0].groups(), [5], "the number is free again");
 
-    let member = &hosts.members[0];
-    let path = || hosts.dir.path().join("host-1");
+    let member = &hosts.places.members[0];
+    let path = || hosts.path(1);
     let unnamed = Host::builder(member.id, path(), &member.addr, "");
     let unnamed = unnamed.start().expect_err("it has no name").to_string();
     assert!(unnamed.contains("a name in common"), "{unnamed}");
@@ -488,14 +473,14 @@ fn a_host_refuses_what_would_mix_groups_or_clusters() {
 /// For example, a backup was unpacked in the wrong place.
 #[test]
 fn a_host_refuses_the_directory_of_another_group_or_node() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let steady = hosts.open_all(1);
     let nodes = hosts.open_all(2);
     assert_eq!(commit(&nodes[0], b"x"), 1);
     for node in &nodes {
         node.shutdown().expect("an orderly shutdown");
     }
-    let path = |id: u32, group: &str| hosts.dir.path().join(format!("host-{id}/{group}"));
+    let path = |id: u32, group: &str| hosts.path(id).join(group);
     let rename = |from: &PathBuf, to: &PathBuf| std::fs::rename(from, to).expect("renamed");
     let refused = |group: u32| {
         let opened = hosts.group(0, group).start(Machine::default());
@@ -517,8 +502,8 @@ fn a_host_refuses_the_directory_of_another_group_or_node() {
     assert_eq!(commit(&steady[0], b"x"), 1, "the others continue");
 
     hosts.hosts[0].shutdown().expect("an orderly shutdown");
-    let fourth = Member::voter(NodeId(4), &hosts.members[0].addr);
-    let builder = host_builder(&fourth, hosts.dir.path().join("host-1"));
+    let fourth = Member::voter(NodeId(4), &hosts.places.members[0].addr);
+    let builder = host_builder(&fourth, hosts.path(1));
     let other_node = builder.start().expect_err("it is node 1").to_string();
     assert!(other_node.contains("belongs to node 1"), "{other_node}");
 }
@@ -526,9 +511,9 @@ fn a_host_refuses_the_directory_of_another_group_or_node() {
 /// The other groups have the right address of that node, and it dials them as well.
 #[test]
 fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
-    let mut hosts = Hosts::start();
+    let mut hosts = Rig::three_hosts();
     let steady = hosts.open_all(1);
-    let mut members = hosts.members.clone();
+    let mut members = hosts.places.members.clone();
     members[2] = Member::voter(NodeId(3), "no-such-host.invalid:7100");
     let open = |at: usize| {
         let group = group_on(&hosts.hosts[at], 9, &members).found_with_all(false);
@@ -539,8 +524,8 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
 
     hosts.hosts[2].shutdown().expect("an orderly shutdown");
     assert_eq!(commit(&steady[0], b"x"), 1);
-    let path = hosts.dir.path().join("host-3");
-    let restarted = host_builder(&hosts.members[2], path).start();
+    let path = hosts.path(3);
+    let restarted = host_builder(&hosts.places.members[2], path).start();
     hosts.hosts[2] = restarted.expect("directory and address are free");
     let back = hosts.open(2, 1);
     let reply = back.until_applied(2).and_then(answer);
@@ -550,14 +535,17 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
 /// The second founding has the same cluster and group, but other members.
 #[test]
 fn a_group_that_was_founded_twice_does_not_mix() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let steady = hosts.open_all(2);
     let three = [0, 1].map(|at| {
         let group = hosts.group(at, 1).found_with_all(false);
         group.start(Machine::default()).expect("the group opens")
     });
     assert_eq!(commit(&three[0], b"x"), 1);
-    let other = [hosts.members[0].clone(), hosts.members[2].clone()];
+    let other = [
+        hosts.places.members[0].clone(),
+        hosts.places.members[2].clone(),
+    ];
     let stray = group_on(&hosts.hosts[2], 1, &other).start(Machine::default());
     let stray = stray.expect("its directory is empty");
     // It has no entries, and the other side has: it gives up its own founding.

@@ -13,7 +13,7 @@ use ringraft::{Batch, CapturedState, Consistency, Member, Node, NodeId, StateMac
 use test_support::ports::Ports;
 
 use crate::api::{
-    Call, Journal, Machine, PLANS, Three, alone, answer, commit, hasty, number, read, small,
+    Call, Journal, Machine, PLANS, Rig, alone, answer, commit, hasty, number, read, small,
     sole_member, start_alone,
 };
 use crate::{DEADLINE, until, until_some};
@@ -214,7 +214,7 @@ fn a_panic_in_a_query_is_an_error_of_its_caller_and_the_node_goes_on() {
 #[test]
 fn shutdown_answers_every_request() {
     for threads in PLANS {
-        let three = Three::start(|builder| hasty(builder.threads(threads.clone())));
+        let three = Rig::three(|builder| hasty(builder.threads(threads.clone())));
         let leader = three.until_leader(&[0, 1, 2]);
         let node = &three.nodes[leader];
         for at in (0..3).filter(|&at| at != leader) {
@@ -331,7 +331,7 @@ fn a_directory_is_used_by_one_process_and_one_cluster() {
 #[test]
 fn the_state_machine_is_notified_of_terms_and_leadership() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         let first = three.until_leader(&[0, 1, 2]);
         let first_term = three.nodes[first].status().term;
         commit(&three.nodes[first], b"x");

@@ -1,4 +1,5 @@
-//! Time limits of single requests: `Node::with_timeout`.
+//! Time limits of single requests: `Node::with_timeout`. That a request is answered within
+//! 10 ms of its limit is tested in simulated time, in `src/sim/timeout_tests.rs`.
 
 use std::time::Instant;
 
@@ -7,16 +8,16 @@ use ringraft::error::ProposeError;
 use super::*;
 
 const SHORT: Duration = Duration::from_millis(50);
-/// How late an expired request may be answered here: the promise is 10 ms, on a machine with time
-/// to spare.
-const LATE: Duration = Duration::from_secs(2);
+/// Longer than any test needs, so a request that waits for this limit fails its test.
+const NEVER: Duration = Duration::from_secs(3600);
 
-/// The time that this request needs to expire.
-fn expires_after(node: &Node) -> Duration {
-    let begin = Instant::now();
+/// Waits until a request with this limit expires, and checks that it was not early.
+fn expire(node: &Node, limit: Duration) {
+    let (node, begin) = (node.with_timeout(limit), Instant::now());
     let outcome = answer(node.propose(b"x").expect("it is taken"));
     assert_eq!(outcome, Err(ProposeError::Unknown));
-    begin.elapsed()
+    let took = begin.elapsed();
+    assert!(limit <= took, "{limit:?}: {took:?}");
 }
 
 #[test]
@@ -24,18 +25,13 @@ fn a_short_limit_beside_a_long_one_is_kept() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (node, journal) = alone(dir.path(), |builder| {
-            builder
-                .threads(threads.clone())
-                .proposal_timeout(Duration::from_secs(60))
+            builder.threads(threads.clone()).proposal_timeout(NEVER)
         });
         let gate = journal.shut();
         let long = node.propose(b"long").expect("it is taken");
         gate.until_apply_blocks();
+        until_often("short requests expire", || expire(&node, SHORT));
         let short = node.with_timeout(SHORT);
-        for _ in 0..5 {
-            let took = expires_after(&short);
-            assert!(SHORT <= took && took < SHORT + LATE, "{took:?}");
-        }
         let outcome = answer(short.read(b"", Consistency::Stale).expect("it is taken"));
         assert_eq!(outcome, Err(ReadError::TimedOut));
         let long = long
@@ -50,15 +46,11 @@ fn a_short_limit_beside_a_long_one_is_kept() {
 #[test]
 fn a_short_limit_wakes_the_thread_that_sleeps_until_a_long_one() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (node, journal) = alone(dir.path(), |builder| {
-        builder.proposal_timeout(Duration::from_secs(60))
-    });
+    let (node, journal) = alone(dir.path(), |builder| builder.proposal_timeout(NEVER));
     let gate = journal.shut();
     let long = node.propose(b"long").expect("it is taken");
-    // By now that thread sleeps, for a minute.
-    std::thread::sleep(Duration::from_millis(200));
-    let took = expires_after(&node.with_timeout(SHORT));
-    assert!(SHORT <= took && took < SHORT + LATE, "{took:?}");
+    // That thread falls asleep after each request.
+    until_often("short requests expire", || expire(&node, SHORT));
     gate.open();
     answer(long).expect("it is applied");
 }
@@ -74,8 +66,7 @@ fn limits_from_many_threads_are_all_kept() {
             scope.spawn(move || {
                 for round in 0..30 {
                     let limit = Duration::from_millis(1 + (thread * 7 + round * 5) % 40);
-                    let took = expires_after(&node.with_timeout(limit));
-                    assert!(limit <= took && took < limit + LATE, "{limit:?}: {took:?}");
+                    expire(node, limit);
                 }
             });
         }

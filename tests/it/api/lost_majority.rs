@@ -10,25 +10,21 @@ use ringraft::{Member, NodeId};
 use storage::inspect::inspect;
 use storage::{Disk, Log, Options};
 
-use crate::api::Nodes;
-use crate::api::{answer, commit};
+use crate::api::{Rig, answer, commit};
 use crate::{until, until_some};
 
 /// Three nodes with ten commands, of which 2 and 3 are lost. Their directories are left.
-fn two_of_three_lost() -> Nodes {
-    let mut nodes = Nodes::new();
-    for id in 1..=3 {
-        nodes.start(id, &[1, 2, 3]);
-    }
+fn two_of_three_lost() -> Rig {
+    let mut rig = Rig::named();
+    rig.start_all("1 2 3", "1 2 3");
     for n in 0..10 {
-        commit(nodes.leader(), format!("old {n}").as_bytes());
+        commit(rig.leader(), format!("old {n}").as_bytes());
     }
-    nodes.until_agreed(&[1, 2, 3]);
+    rig.until_agreed(&[1, 2, 3]);
     for id in [2, 3] {
-        nodes.running[&id].0.abort();
-        nodes.running.remove(&id);
+        rig.kill(id);
     }
-    nodes
+    rig
 }
 
 /// Resets the members as `ringraft repair --unsafe-reset-members` does.
@@ -44,61 +40,57 @@ fn repair(group: &Path) {
 
 /// 1 leads alone, has everything, and takes two new nodes. Then the old majority comes back, and
 /// disturbs nobody.
-fn grows_again_and_refuses_the_others(nodes: &mut Nodes) {
-    commit(nodes.leader(), b"alone");
+fn grows_again_and_refuses_the_others(rig: &mut Rig) {
+    commit(rig.leader(), b"alone");
     for id in [4, 5] {
-        nodes.start(id, &[]);
-        nodes.add(id);
+        rig.start(id, "");
+        rig.add(id);
     }
-    nodes.until_agreed(&[1, 4, 5]);
-    let term = nodes.leader().status().term;
+    rig.until_agreed(&[1, 4, 5]);
+    let term = rig.leader().status().term;
 
     for id in [2, 3] {
-        nodes.start(id, &[1, 2, 3]);
+        rig.start(id, "1 2 3");
     }
     // Among themselves they are a majority of the old group.
     for id in [2, 3] {
-        let exclusion = until_some("an old member stops", || nodes.node(id).status().excluded);
+        let exclusion = until_some("an old member stops", || rig.status(id).excluded);
         assert_eq!(exclusion.cause, ExclusionCause::Reset);
     }
-    commit(nodes.node(1), b"in the new group");
-    nodes.until_agreed(&[1, 4, 5]);
+    commit(rig.node(1), b"in the new group");
+    rig.until_agreed(&[1, 4, 5]);
 
     // A restart in between makes no difference.
     for id in [1, 4, 5] {
-        nodes.stop(id);
-        nodes.start(id, &[]);
+        rig.stop(id);
+        rig.start(id, "");
     }
     let leader = until_some("a leader", || {
         let mut new = [1, 4, 5].into_iter();
-        new.find(|id| nodes.node(*id).status().role == Role::Leader)
+        new.find(|id| rig.status(*id).role == Role::Leader)
     });
-    commit(nodes.node(leader), b"last");
-    nodes.until_agreed(&[1, 4, 5]);
-    assert!(
-        nodes.node(leader).status().term <= term + 20,
-        "no endless elections"
-    );
+    commit(rig.node(leader), b"last");
+    rig.until_agreed(&[1, 4, 5]);
+    assert!(rig.status(leader).term <= term + 20, "no endless elections");
     let expected: Vec<Vec<u8>> = (0..10)
         .map(|n| format!("old {n}").into_bytes())
         .chain([&b"alone"[..], b"in the new group", b"last"].map(<[u8]>::to_vec))
         .collect();
     for id in [1, 4, 5] {
-        assert_eq!(nodes.running[&id].1.commands(), expected, "node {id}");
+        assert_eq!(rig.journal(id).commands(), expected, "node {id}");
     }
 
     // An old member joins without its directory, while the other one still runs.
-    nodes.stop(3);
-    nodes.wipe(3);
-    nodes.start(3, &[]);
-    nodes.add(3);
-    nodes.until_agreed(&[1, 3, 4, 5]);
+    rig.wipe(3);
+    rig.start(3, "");
+    rig.add(3);
+    rig.until_agreed(&[1, 3, 4, 5]);
 }
 
 #[test]
 fn the_last_node_of_three_goes_on_alone_while_it_runs() {
-    let mut nodes = two_of_three_lost();
-    let node = nodes.node(1).clone();
+    let mut rig = two_of_three_lost();
+    let node = rig.node(1).clone();
     let position = node
         .subscribe_at(Position::at(1))
         .expect("it runs")
@@ -115,73 +107,73 @@ fn the_last_node_of_three_goes_on_alone_while_it_runs() {
     assert_eq!(node.members().list.len(), 1);
     let resumed = node.subscribe_at(position).map(drop);
     assert_eq!(resumed, Err(ringraft::feed::SubscribeError::OtherHistory));
-    grows_again_and_refuses_the_others(&mut nodes);
+    grows_again_and_refuses_the_others(&mut rig);
 }
 
 #[test]
 fn the_last_node_of_three_goes_on_alone_after_a_repair() {
-    let mut nodes = two_of_three_lost();
-    nodes.stop(1);
-    repair(&nodes.path(1).join("group-0"));
-    nodes.start(1, &[1, 2, 3]);
-    grows_again_and_refuses_the_others(&mut nodes);
+    let mut rig = two_of_three_lost();
+    rig.stop(1);
+    repair(&rig.path(1).join("group-0"));
+    rig.start(1, "1 2 3");
+    grows_again_and_refuses_the_others(&mut rig);
 }
 
 /// A node that starts asks each peer for the time, also one that it would not lead.
 #[test]
 fn a_former_member_does_not_recruit_a_waiting_node_by_asking_for_the_time() {
-    let mut nodes = Nodes::new();
+    let mut rig = Rig::named();
     for id in [1, 2] {
-        nodes.start(id, &[1, 2]);
+        rig.start(id, "1 2");
     }
-    let learner = Member::learner(NodeId(3), nodes.addr(3));
-    nodes.change(|list| {
+    let learner = Member::learner(NodeId(3), rig.addr(3));
+    rig.edit_members(|list| {
         list.retain(|member| member.votes);
         list.push(learner.clone());
     });
     until("2 knows the address of 3", || {
-        nodes.node(2).members().list.len() == 3
+        rig.node(2).members().list.len() == 3
     });
     for id in [1, 2] {
-        nodes.stop(id);
+        rig.stop(id);
     }
-    repair(&nodes.path(1).join("group-0"));
+    repair(&rig.path(1).join("group-0"));
 
     // 2 does not campaign, so its question is all that 3 gets from it.
-    nodes.start(3, &[]);
-    let usual = std::mem::replace(&mut nodes.election_timeout, Duration::from_secs(600));
-    nodes.start(2, &[1, 2]);
+    rig.start(3, "");
+    rig.set_election_timeout(Duration::from_secs(600));
+    rig.start(2, "1 2");
     // 3 drops the frames of a new peer until it has that peer on disk, so 2 has to ask again.
     until("3 knows 2", || {
-        let mut events = nodes.node(3).status().events.into_iter();
+        let mut events = rig.status(3).events.into_iter();
         events.any(|event| event.name == "peer_up" && event.count > 0)
     });
-    nodes.stop(2);
-    nodes.start(2, &[1, 2]);
-    nodes.election_timeout = usual;
+    rig.stop(2);
+    rig.start(2, "1 2");
+    rig.untune();
     until("3 has the second connection", || {
-        let mut events = nodes.node(3).status().events.into_iter();
+        let mut events = rig.status(3).events.into_iter();
         events.any(|event| event.name == "peer_up" && event.count > 1)
     });
     until("2 has sent its question", || {
-        let rings = nodes.node(2).status().rings;
+        let rings = rig.status(2).rings;
         let bulk = rings.iter().find(|ring| ring.name == "send_bulk");
         bulk.is_some_and(|ring| ring.sent > 0 && ring.depth == 0)
     });
-    nodes.stop(2);
+    rig.stop(2);
     until("3 has taken all that 2 has sent", || {
-        let mut events = nodes.node(3).status().events.into_iter();
+        let mut events = rig.status(3).events.into_iter();
         events.any(|event| event.name == "peer_down" && event.count > 1)
     });
-    nodes.stop(3);
-    nodes.start(3, &[]);
+    rig.stop(3);
+    rig.start(3, "");
     // Only this file names the group of a node without entries (docs/file_format.md).
-    let peers = std::fs::read(nodes.path(3).join("group-0/peers")).expect("it knows 2");
+    let peers = std::fs::read(rig.path(3).join("group-0/peers")).expect("it knows 2");
     let len = usize::from(u16::from_le_bytes([peers[14], peers[15]]));
     let known = storage::Membership::decode(&peers[16..][..len]).expect("sound");
     assert!(known.history.is_none(), "it still waits");
 
-    nodes.start(1, &[1, 2]);
-    nodes.add(3);
-    nodes.until_agreed(&[1, 3]);
+    rig.start(1, "1 2");
+    rig.add(3);
+    rig.until_agreed(&[1, 3]);
 }

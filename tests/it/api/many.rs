@@ -40,7 +40,7 @@ fn pluses(count: u64) -> Vec<(u64, &'static str)> {
 
 #[test]
 fn short_and_long_commands_are_applied_in_order_from_a_leader_and_a_follower() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let len = |tag: u64| match tag {
         0 | 200 | 201 | 699 => 257,

@@ -5,12 +5,12 @@ use std::time::Instant;
 use ringraft::NodeId;
 use ringraft::error::ProposeError;
 
-use crate::api::{MAX_ENTRY, Three, commit};
+use crate::api::{MAX_ENTRY, Rig, commit};
 use crate::until;
 
 #[test]
 fn the_leader_receives_messages_of_every_member_and_appends_nothing() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     commit(&three.nodes[leader], b"1");
     let last = three.nodes[leader].status().last;
@@ -33,7 +33,7 @@ fn the_leader_receives_messages_of_every_member_and_appends_nothing() {
 
 #[test]
 fn every_member_receives_messages_of_every_member() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     commit(&three.nodes[three.until_leader(&[0, 1, 2])], b"1");
     let max = 32 << 10;
     for (from, sender) in (1..).zip(&three.nodes) {
@@ -55,7 +55,7 @@ fn every_member_receives_messages_of_every_member() {
 
 #[test]
 fn only_a_majority_renews_the_commit_bound() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let at = three.until_leader(&[0, 1, 2]);
     let leader = &three.nodes[at];
     commit(leader, b"1");

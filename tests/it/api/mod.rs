@@ -1,5 +1,5 @@
 //! Tests of the public API, with nodes in this process. This file has the tests' state machine, and
-//! `harness` starts nodes.
+//! `rig` and `harness` start nodes.
 
 mod admin;
 mod answers;
@@ -40,6 +40,7 @@ mod read_guards;
 mod reads;
 mod renumber;
 mod retries;
+mod rig;
 mod room;
 mod services;
 mod settings;
@@ -71,12 +72,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::Condvar;
 use std::sync::Mutex;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use ringraft::error::{ReadError, StartError};
 use ringraft::options::Threads;
+use ringraft::session::SessionMetrics;
 use ringraft::status::Role;
 use ringraft::{
     Batch, Builder, Consistency, Index, Member, Node, NodeId, Pending, Reply, StateMachine, Term,
@@ -84,9 +87,10 @@ use ringraft::{
 use tempfile::TempDir;
 
 use self::harness::{
-    Nodes, PLANS, Places, Three, alone, copy_dir, hasty, lead, listen, placed, small, sole_member,
-    start_alone, three_members,
+    PLANS, Places, alone, copy_dir, hasty, lead, listen, placed, small, sole_member, start_alone,
+    three_members,
 };
+pub(crate) use self::rig::Rig;
 use crate::{DEADLINE, until, until_some};
 
 const MAX_ENTRY: usize = 64 << 10;
@@ -112,6 +116,8 @@ struct Inside {
     opened: Condvar,
     /// `apply` is blocked at the gate.
     is_blocked: AtomicBool,
+    /// The metrics of the `Sessions` around the state machine, if the test needs them.
+    sessions: OnceLock<SessionMetrics>,
 }
 
 impl Journal {
@@ -282,4 +288,16 @@ fn answer<E, T>(pending: Pending<E, T>) -> Result<T, E> {
     pending
         .wait_timeout(DEADLINE)
         .expect("every request is answered in the end")
+}
+
+/// Waits until `step` has run several times. A thread of a node that misses a wake-up continues
+/// after 10 s all the same, so a single step would succeed. These steps together would not end
+/// within [`DEADLINE`].
+fn until_often(what: &str, mut step: impl FnMut()) {
+    let mut left = 6;
+    until(what, || {
+        step();
+        left -= 1;
+        left == 0
+    });
 }

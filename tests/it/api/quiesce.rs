@@ -5,15 +5,15 @@ use std::time::Duration;
 use ringraft::status::Role;
 use ringraft::{Consistency, Node};
 
-use super::hosts::{Hosts, commit, group_on};
-use super::{DEADLINE, Machine, answer, until};
+use super::hosts::{commit, group_on};
+use super::{DEADLINE, Machine, Rig, answer, until};
 
 /// Opens groups that quiesce soon, on all hosts, and waits until they do. Each has applied a
 /// command.
-fn open_quiescent(hosts: &Hosts, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
+fn open_quiescent(hosts: &Rig, ids: std::ops::Range<u32>) -> Vec<Vec<Node>> {
     let open = |id| {
         let open = |host| {
-            group_on(host, id, &hosts.members)
+            group_on(host, id, &hosts.places.members)
                 .rest_after(Duration::from_millis(200))
                 .start(Machine::default())
         };
@@ -44,10 +44,10 @@ fn messages<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> u64 {
 
 #[test]
 fn a_quiescent_group_exchanges_no_messages_and_answers_as_usual() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let groups = open_quiescent(&hosts, 0..8);
     let open = |host| {
-        group_on(host, 100, &hosts.members)
+        group_on(host, 100, &hosts.places.members)
             .rest_after(None)
             .start(Machine::default())
             .expect("it opens")
@@ -73,7 +73,7 @@ fn a_quiescent_group_exchanges_no_messages_and_answers_as_usual() {
 
 #[test]
 fn a_group_quiesces_again_after_another_node_was_made_the_leader() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let groups = open_quiescent(&hosts, 0..1);
     let leader = groups[0]
         .iter()
@@ -87,7 +87,7 @@ fn a_group_quiesces_again_after_another_node_was_made_the_leader() {
 /// A follower stays quiescent for 60 s at most, and the test waits for half of that.
 #[test]
 fn quiescent_groups_elect_another_leader_when_theirs_is_gone() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let groups = open_quiescent(&hosts, 0..12);
     let leads = |node: &Node| node.status().role == Role::Leader;
     let gone = groups[0].iter().position(leads).expect("there is a leader");
@@ -111,7 +111,7 @@ fn quiescent_groups_elect_another_leader_when_theirs_is_gone() {
 
 #[test]
 fn a_quiescent_leader_learns_what_its_followers_attach() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let groups = open_quiescent(&hosts, 0..1);
     let leader = groups[0]
         .iter()

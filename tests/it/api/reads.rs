@@ -17,7 +17,7 @@ const MODES: [Consistency; 4] = [
 #[test]
 fn consistent_reads_see_every_acknowledged_write() {
     for (threads, lease) in PLANS.into_iter().zip([Some(Lease::default()), None]) {
-        let three = Three::start(|builder| builder.threads(threads.clone()).lease(lease));
+        let three = Rig::three(|builder| builder.threads(threads.clone()).lease(lease));
         for n in 1..=60 {
             commit(&three.nodes[n % 3], b"+");
             for (at, how) in MODES.into_iter().enumerate() {
@@ -31,7 +31,7 @@ fn consistent_reads_see_every_acknowledged_write() {
 
 #[test]
 fn a_read_through_the_log_sees_earlier_commands_of_its_thread() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     for node in &three.nodes {
         let before = read(node, Consistency::Linearizable);
         let proposed: Vec<Pending> = (0..100)
@@ -48,7 +48,7 @@ fn a_read_through_the_log_sees_earlier_commands_of_its_thread() {
 
 #[test]
 fn until_applied_completes_when_the_index_is_applied() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     for n in 1..=30 {
         let reply = commit(&three.nodes[n % 3], b"+");
         for node in &three.nodes {
@@ -75,7 +75,7 @@ fn until_applied_completes_when_the_index_is_applied() {
 
 #[test]
 fn until_caught_up_completes_when_everything_acknowledged_is_applied() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     for n in 1..=60 {
         commit(&three.nodes[n % 3], b"+");
         let node = &three.nodes[n / 3 % 3];
@@ -97,7 +97,7 @@ fn until_caught_up_completes_when_everything_acknowledged_is_applied() {
 
 #[test]
 fn a_read_that_waits_long_delays_no_other() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     commit(&three.nodes[0], b"+");
     for node in &three.nodes {
         let limited = node.with_timeout(Duration::from_secs(3));
@@ -120,7 +120,7 @@ fn a_read_that_waits_long_delays_no_other() {
 
 #[test]
 fn a_bounded_read_is_answered_without_a_leader_while_the_state_is_recent_enough() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let old = |age| Consistency::BoundedStaleness {
         max_age: age,
         max_lag: 0,

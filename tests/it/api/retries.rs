@@ -19,7 +19,7 @@ use ringraft::{Consistency, Member, Node, NodeId, Pending};
 use storage::inspect::{Dumped, ReadOnly, dump};
 use tempfile::TempDir;
 
-use crate::api::{Journal, Machine, Places, Three, answer, block_on, commit, small, sole_member};
+use crate::api::{Journal, Machine, Places, Rig, answer, block_on, commit, small, sole_member};
 use crate::{DEADLINE, until, until_some};
 
 /// Three nodes, one of which may be down at any time. Each start of a node begins a new journal.
@@ -380,8 +380,8 @@ fn open_either(nodes: Vec<Node>, is_async: bool) -> Box<dyn FnOnce() + Send> {
     }
 }
 
-fn three_with_short_timeouts() -> Three {
-    Three::start_with(
+fn three_with_short_timeouts() -> Rig {
+    Rig::three_with(
         |journal| Sessions::new(Machine::new(journal), SessionLimits::default()),
         |builder| builder.proposal_timeout(Duration::from_secs(1)),
     )
@@ -410,7 +410,7 @@ fn a_session_proposes_a_slow_command_once() {
             status.applied == status.last
         });
         node.shutdown().expect("an orderly end");
-        let log = three.dir.path().join(format!("node-{}/group-0", at + 1));
+        let log = three.path(at as u32 + 1).join("group-0");
         let mut copies = 0;
         let dumped = dump(&ReadOnly::new(log), 1..=u64::MAX, &mut |dumped| {
             if let Dumped::Record { record, .. } = dumped {

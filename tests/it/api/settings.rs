@@ -4,7 +4,7 @@
 use std::fs::File;
 
 use ringraft::CapturedState;
-use ringraft::session::{Answer, Request, SessionLimits, SessionMetrics, Sessions};
+use ringraft::session::{Answer, Request, SessionLimits, Sessions};
 
 use super::*;
 
@@ -53,26 +53,28 @@ fn encoded(request: Request) -> Vec<u8> {
     bytes
 }
 
-struct Group {
-    nodes: Vec<Node>,
-    metrics: Vec<SessionMetrics>,
-    places: Places,
-}
-
-impl Group {
-    fn start(places: Places, settings: [Setting; 3]) -> Self {
-        let start = |at: usize| start(&places, at, settings[at]);
-        let (nodes, metrics) = (0..3).map(start).unzip();
-        Self {
-            nodes,
-            metrics,
-            places,
-        }
+/// # Nodes with settings
+impl Rig {
+    fn with_settings(settings: [Setting; 3]) -> Self {
+        let mut group = Self::new();
+        (0..3).for_each(|at| group.start_with_setting(at, settings[at]));
+        group
     }
 
-    fn restart(&mut self, at: usize, setting: Setting) {
-        self.nodes[at].shutdown().expect("an orderly end");
-        (self.nodes[at], self.metrics[at]) = start(&self.places, at, setting);
+    fn start_with_setting(&mut self, at: usize, (sessions, dial): Setting) {
+        let dial = Dial {
+            configured: dial,
+            in_force: dial,
+        };
+        let (machine, journal) = (Sessions::new(dial, limits(sessions)), Journal::default());
+        journal.0.sessions.get_or_init(|| machine.metrics());
+        let started = self.places.founder(at).forward(false).start(machine);
+        self.insert(at as u32 + 1, started.expect("it starts"), journal);
+    }
+
+    fn restart_with_setting(&mut self, at: usize, setting: Setting) {
+        self.stop(at as u32 + 1);
+        self.start_with_setting(at, setting);
     }
 
     /// The setting in force on each node, once the node has caught up.
@@ -88,27 +90,21 @@ impl Group {
             let Answer::Applied(&[dial]) = Answer::decode(&reply.bytes) else {
                 panic!("{reply:?}");
             };
-            (self.metrics[at].status().limits.sessions, dial)
+            let metrics = self.journals[at]
+                .0
+                .sessions
+                .get()
+                .expect("set at the start");
+            (metrics.status().limits.sessions, dial)
         })
     }
-}
-
-fn start(places: &Places, at: usize, (sessions, dial): Setting) -> (Node, SessionMetrics) {
-    let dial = Dial {
-        configured: dial,
-        in_force: dial,
-    };
-    let machine = Sessions::new(dial, limits(sessions));
-    let metrics = machine.metrics();
-    let builder = places.founder(at).forward(false);
-    (builder.start(machine).expect("it starts"), metrics)
 }
 
 const DIFFERENT: [Setting; 3] = [(1, 1), (2, 2), (3, 3)];
 
 #[test]
 fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores() {
-    let mut group = Group::start(Places::new(), DIFFERENT);
+    let mut group = Rig::with_settings(DIFFERENT);
     let founded = group.in_force();
     assert!(
         DIFFERENT.iter().any(|one| founded == [*one; 3]),
@@ -118,12 +114,12 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
         if at > 0 {
             answer(group.nodes[at].snapshot().expect("there is room")).expect("a snapshot");
         }
-        group.restart(at, setting);
+        group.restart_with_setting(at, setting);
         lead(&group.nodes, at as u32 + 1);
         assert_eq!(group.in_force(), founded);
     }
 
-    let backup = group.places.dir.path().join("backup");
+    let backup = group.file("backup");
     let mut file = File::create(&backup).expect("a new file");
     group.nodes[0].export_snapshot(&mut file).expect("a backup");
     for (at, node) in group.nodes.iter().enumerate() {
@@ -135,18 +131,19 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
             .restore(&backup)
             .expect("it is restored");
     }
-    assert_eq!(Group::start(group.places, [(9, 9); 3]).in_force(), founded);
+    (0..3).for_each(|at| group.start_with_setting(at, (9, 9)));
+    assert_eq!(group.in_force(), founded);
 }
 
 #[test]
 fn the_first_start_after_a_release_without_settings_keeps_the_limits_in_force() {
-    let mut group = Group::start(Places::new(), [(1, 1); 3]);
+    let mut group = Rig::with_settings([(1, 1); 3]);
     lead(&group.nodes, 1);
     commit(&group.nodes[0], &encoded(Request::SetLimits(limits(5))));
     assert_eq!(group.in_force(), [(5, 1); 3]);
     let dir = group.places.data_dir(1);
     std::fs::remove_file(dir.join("group-0/settings")).expect("it is there");
-    group.restart(1, (1, 2));
+    group.restart_with_setting(1, (1, 2));
     // The limits would be proposed before the setting of the machine inside.
     until("all have the new setting", || {
         group.in_force().iter().all(|(_, dial)| *dial == 2)
@@ -156,11 +153,11 @@ fn the_first_start_after_a_release_without_settings_keeps_the_limits_in_force() 
 
 #[test]
 fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
-    let mut group = Group::start(Places::new(), [(1, 1); 3]);
-    let until_in_force = |group: &Group, setting| {
+    let mut group = Rig::with_settings([(1, 1); 3]);
+    let until_in_force = |group: &Rig, setting| {
         until("all have the setting", || group.in_force() == [setting; 3]);
     };
-    let set_limits = |group: &Group, sessions| {
+    let set_limits = |group: &Rig, sessions| {
         lead(&group.nodes, 1);
         commit(
             &group.nodes[0],
@@ -168,9 +165,9 @@ fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
         );
     };
     set_limits(&group, 5);
-    group.restart(1, (1, 2));
+    group.restart_with_setting(1, (1, 2));
     until_in_force(&group, (5, 2));
-    group.restart(1, (7, 2));
+    group.restart_with_setting(1, (7, 2));
     until_in_force(&group, (7, 2));
 
     // It is proposed once, or the next change would be preceded by it.
@@ -181,7 +178,7 @@ fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
         bytes.windows(recorded.len()).any(|part| part == recorded)
     });
     set_limits(&group, 5);
-    group.restart(1, (7, 3));
+    group.restart_with_setting(1, (7, 3));
     until_in_force(&group, (5, 3));
 }
 

@@ -73,7 +73,7 @@ fn more_tasks_than_the_window_get_their_own_replies_and_indexes() {
 fn each_command_counts_once_when_the_leader_is_killed() {
     let machine =
         |journal: &Journal| Sessions::new(Machine::new(journal), SessionLimits::default());
-    let three = Three::start_with(machine, |builder| builder);
+    let three = Rig::three_with(machine, |builder| builder);
     let leader = three.until_leader(&[0, 1, 2]);
     let mut nodes = three.nodes.clone();
     nodes.rotate_left(leader);
@@ -96,7 +96,7 @@ fn each_command_counts_once_when_the_leader_is_killed() {
 fn the_timer_moves_commands_from_a_node_that_hangs() {
     let machine =
         |journal: &Journal| Sessions::new(Machine::new(journal), SessionLimits::default());
-    let three = Three::start_with(machine, |builder| builder);
+    let three = Rig::three_with(machine, |builder| builder);
     let leader = three.until_leader(&[0, 1, 2]);
     let hanging = three.follower_of(leader);
     // A short timeout of the handles makes the probes frequent.

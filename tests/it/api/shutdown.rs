@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringraft::error::{ProposeError, ShutdownError};
 use ringraft::options::Threads;
@@ -14,8 +14,8 @@ use ringraft::status::Role;
 use ringraft::{Batch, Builder, CapturedState, Driver, Member, Node, NodeId, StateMachine};
 use test_support::ports::Ports;
 
-use crate::api::{Journal, Machine, PLANS, Three, alone, answer, commit, small};
-use crate::{DEADLINE, until};
+use crate::api::{Journal, Machine, PLANS, Rig, alone, answer, commit, small, until_often};
+use crate::{DEADLINE, until, until_some};
 
 /// Longer than any test needs.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -329,8 +329,7 @@ fn shutdown_gives_up_on_user_code_that_does_not_return() {
 #[test]
 fn dropping_the_last_handle_does_not_wait_for_blocked_user_code() {
     for threads in PLANS {
-        let three =
-            Three::start(|builder| builder.threads(threads.clone()).proposal_timeout(NEVER));
+        let three = Rig::three(|builder| builder.threads(threads.clone()).proposal_timeout(NEVER));
         let leader = three.until_leader(&[0, 1, 2]);
         for at in (0..3).filter(|&at| at != leader) {
             three.nodes[at].abort();
@@ -347,20 +346,20 @@ fn a_node_dropped_in_its_own_callback_frees_its_directory() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut ports = Ports::claim();
         let port = ports.next();
-        let start = || {
-            lone(port, dir.path())
-                .threads(threads.clone())
-                .start(Machine::new(&Journal::default()))
-        };
-        let node = start().expect("the node starts");
-        until_it_leads(&node);
-        let pending = node.propose(b"x").expect("it is taken");
-        pending.on_complete(move |_| drop(node));
-        let begin = Instant::now();
-        until("the directory is free", || start().is_ok());
-        // A thread that missed the end would sleep for 10 s first.
-        let waited = begin.elapsed();
-        assert!(waited < Duration::from_secs(9), "after {waited:?}");
+        until_often("each node has freed the directory for the next", || {
+            let journal = Journal::default();
+            let node = until_some("the directory is free", || {
+                let builder = lone(port, dir.path()).threads(threads.clone());
+                builder.start(Machine::new(&journal)).ok()
+            });
+            until_it_leads(&node);
+            commit(&node, b"x");
+            // The command cannot complete before it has its callback.
+            let gate = journal.shut();
+            let pending = node.propose(b"x").expect("it is taken");
+            pending.on_complete(move |_| drop(node));
+            gate.open();
+        });
     }
 }
 

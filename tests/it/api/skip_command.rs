@@ -14,7 +14,7 @@ use ringraft_client::{Client, Options};
 use storage::inspect::{Skippable, inspect, skippable};
 use test_support::programs::ringraft;
 
-use crate::api::Nodes;
+use crate::api::Rig;
 use crate::api::on_disk::start_single;
 use crate::api::timers::fired;
 use crate::api::{Places, answer, commit, read};
@@ -37,28 +37,25 @@ fn repair(path: &Path, index: u64) -> String {
     String::from_utf8_lossy(&done.stdout).into()
 }
 
-fn skip(nodes: &Nodes, id: u32, index: u64) {
-    let output = repair(&nodes.path(id), index);
+fn skip(rig: &Rig, id: u32, index: u64) {
+    let output = repair(&rig.path(id), index);
     assert!(output.contains("is skipped: panic"), "{output}");
 }
 
 /// Waits until the state machines of a majority have failed, and stops all nodes. Returns the index
 /// that the faults name. The last node may not learn that the command is committed, and waits for a
 /// leader.
-fn until_failed(nodes: &mut Nodes) -> u64 {
+fn until_failed(rig: &mut Rig) -> u64 {
     let indexes = until_some("a majority has failed", || {
-        let faults = nodes
-            .running
-            .values()
-            .filter_map(|(node, _)| node.status().error);
+        let faults = rig.nodes.iter().filter_map(|node| node.status().error);
         let indexes = faults.map(|fault| match fault {
             Fault::StateMachine(error) => error.index,
             other => panic!("{other}"),
         });
         Some(indexes.collect::<Vec<u64>>()).filter(|indexes| indexes.len() >= 2)
     });
-    for (node, _) in std::mem::take(&mut nodes.running).into_values() {
-        let _ = node.shutdown(); // The fault again, if it has one.
+    for id in 1..=3 {
+        let _ = rig.take(id).shutdown(); // The fault again, if it has one.
     }
     assert!(
         indexes.iter().all(|index| *index == indexes[0]),
@@ -69,43 +66,42 @@ fn until_failed(nodes: &mut Nodes) -> u64 {
 
 #[test]
 fn a_command_that_stops_every_node_can_be_skipped_on_all_of_them() {
-    let mut nodes = Nodes::new();
-    let start = |nodes: &mut Nodes| (1..=3).for_each(|id| nodes.start(id, &[1, 2, 3]));
-    start(&mut nodes);
-    let position = super::feed::commit_and_position(nodes.leader(), b"before");
-    let fatal = nodes.leader().propose(b"panic").expect("there is room");
-    let index = until_failed(&mut nodes);
+    let mut rig = Rig::named();
+    rig.start_all("1 2 3", "1 2 3");
+    let position = super::feed::commit_and_position(rig.leader(), b"before");
+    let fatal = rig.leader().propose(b"panic").expect("there is room");
+    let index = until_failed(&mut rig);
     assert_eq!(answer(fatal), Err(ProposeError::Unknown));
-    start(&mut nodes);
-    assert_eq!(until_failed(&mut nodes), index, "a restart does not help");
+    rig.start_all("1 2 3", "1 2 3");
+    assert_eq!(until_failed(&mut rig), index, "a restart does not help");
 
-    skip(&nodes, 1, index);
-    skip(&nodes, 2, index);
-    start(&mut nodes);
+    skip(&rig, 1, index);
+    skip(&rig, 2, index);
+    rig.start_all("1 2 3", "1 2 3");
     until("the first two go on", || {
-        let leader = nodes.node(1).leader();
-        leader.is_some() && leader == nodes.node(2).leader()
+        let leader = rig.node(1).leader();
+        leader.is_some() && leader == rig.node(2).leader()
     });
-    commit(nodes.leader(), b"after");
+    commit(rig.leader(), b"after");
     // The third would apply the command if it could: it is kept out until it skips it, too.
     until("the third is refused", || {
-        let refusals = nodes.node(3).status().refusals;
+        let refusals = rig.status(3).refusals;
         refusals.len() == 2 && refusals[0].reason.contains("skips a command")
     });
-    assert_eq!(nodes.node(3).leader(), None);
-    nodes.stop(3);
-    skip(&nodes, 3, index);
-    nodes.start(3, &[1, 2, 3]);
+    assert_eq!(rig.node(3).leader(), None);
+    rig.stop(3);
+    skip(&rig, 3, index);
+    rig.start(3, "1 2 3");
 
     // A new node gets the whole log, and skips the command as well.
-    nodes.start(4, &[]);
-    nodes.add(4);
-    let last = commit(nodes.leader(), b"last").index;
+    rig.start(4, "");
+    rig.add(4);
+    let last = commit(rig.leader(), b"last").index;
     for id in 1..=4 {
         until("all have applied the last command", || {
-            nodes.node(id).status().applied >= last
+            rig.status(id).applied >= last
         });
-        let (node, journal) = &nodes.running[&id];
+        let (node, journal) = (rig.node(id), rig.journal(id));
         assert_eq!(node.status().id, NodeId(id));
         assert_eq!(journal.commands(), [&b"before"[..], b"after", b"last"]);
         node.subscribe_at(position)

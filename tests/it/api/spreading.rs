@@ -9,8 +9,8 @@ use std::time::Duration;
 use ringraft::{Batch, CapturedState, Node, NodeId, StateMachine};
 use test_support::programs::ringraft;
 
-use super::hosts::{Hosts, commit};
-use super::{answer, until};
+use super::hosts::commit;
+use super::{Rig, answer, until};
 
 /// Neither applies nor restores while the test holds the lock.
 #[derive(Clone, Default)]
@@ -35,9 +35,9 @@ impl StateMachine for Gated {
 }
 
 /// The third host never campaigns by itself.
-fn open(hosts: &Hosts, at: usize, id: u32, machine: Gated) -> Node {
+fn open(hosts: &Rig, at: usize, id: u32, machine: Gated) -> Node {
     let group = hosts.hosts[at]
-        .group(id, hosts.members.clone())
+        .group(id, hosts.places.members.clone())
         .one_of_many();
     let timeout = Duration::from_secs([1, 3, 600][at]);
     let group = group
@@ -53,9 +53,9 @@ fn open(hosts: &Hosts, at: usize, id: u32, machine: Gated) -> Node {
 }
 
 /// `spread` learns whether the leaders can become even.
-fn only_ready_members_lead(spread: impl Fn(&Hosts, bool)) {
+fn only_ready_members_lead(spread: impl Fn(&Rig, bool)) {
     const READY: u32 = 11;
-    let (hosts, gate) = (Hosts::start(), Gated::default());
+    let (hosts, gate) = (Rig::three_hosts(), Gated::default());
     let machine = |at, id| {
         if at == 2 && id != READY {
             gate.clone()
@@ -129,7 +129,12 @@ fn hosts_spread_leaders_only_to_members_that_are_ready() {
 fn the_tool_spreads_leaders_only_to_members_that_are_ready() {
     only_ready_members_lead(|hosts, can_be_even| {
         let mut command = Command::new(ringraft());
-        command.args(["admin", "--peers", &hosts.members[0].addr, "rebalance"]);
+        command.args([
+            "admin",
+            "--peers",
+            &hosts.places.members[0].addr,
+            "rebalance",
+        ]);
         command.args((!can_be_even).then_some("--timeout=3"));
         let output = command.output().expect("it runs");
         assert_eq!(

@@ -10,7 +10,8 @@ use ringraft::status::Role;
 use ringraft::{Builder, Consistency, Node, NodeId};
 use test_support::programs::ringraft;
 
-use super::hosts::{Hosts, commit};
+use super::Rig;
+use super::hosts::commit;
 use super::on_disk::Tally;
 use super::{answer, lead, read, until};
 
@@ -18,12 +19,12 @@ fn open(group: Builder<Group>) -> Result<Node, StartError> {
     group.start(Tally::default())
 }
 
-fn open_all(hosts: &Hosts, id: u32) -> [Node; 3] {
+fn open_all(hosts: &Rig, id: u32) -> [Node; 3] {
     [0, 1, 2].map(|at| open(hosts.group(at, id)).expect("it opens"))
 }
 
 /// A group with one command, and its backup.
-fn backed_up(hosts: &Hosts, id: u32) -> ([Node; 3], tempfile::NamedTempFile) {
+fn backed_up(hosts: &Rig, id: u32) -> ([Node; 3], tempfile::NamedTempFile) {
     let (nodes, mut backup) = (
         open_all(hosts, id),
         tempfile::NamedTempFile::new().expect("a file"),
@@ -35,7 +36,7 @@ fn backed_up(hosts: &Hosts, id: u32) -> ([Node; 3], tempfile::NamedTempFile) {
 
 #[test]
 fn an_old_replica_cannot_harm_a_group_with_its_number() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let (steady, old) = (open_all(&hosts, 1), open_all(&hosts, 2));
     (1..=20).for_each(|n| assert_eq!(commit(&old[2], b"x"), n));
     let host = &hosts.hosts[0];
@@ -78,7 +79,7 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
 
 #[test]
 fn a_lost_directory_of_a_later_generation_heals_by_itself() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let follows = |at| hosts.group(at, 1).follow_list(true);
     let nodes = [0, 1, 2].map(|at| open(follows(at).generation(1)).expect("it opens"));
     commit(&nodes[0], b"x");
@@ -97,7 +98,7 @@ fn a_lost_directory_of_a_later_generation_heals_by_itself() {
 
 #[test]
 fn a_group_is_restored_while_the_others_run() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let (source, backup) = backed_up(&hosts, 1);
     let from_backup = |id| hosts.group(0, id).backup(&backup);
     let host = &hosts.hosts[0];
@@ -115,7 +116,7 @@ fn a_group_is_restored_while_the_others_run() {
     assert!(text.contains("backup of group 1, not of group 2"), "{text}");
     let copy = |at: usize, source| {
         let group = hosts.hosts[at]
-            .group(2, hosts.members.clone())
+            .group(2, hosts.places.members.clone())
             .one_of_many();
         group
             .backup(&backup)
@@ -133,10 +134,10 @@ fn a_group_is_restored_while_the_others_run() {
 
 #[test]
 fn a_stopped_node_takes_the_backup_of_another_group_only_on_request() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let (_source, backup) = backed_up(&hosts, 1);
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let builder = Node::builder(NodeId(1), dir.path(), hosts.members.clone()).group_id(2);
+    let builder = Node::builder(NodeId(1), dir.path(), hosts.places.members.clone()).group_id(2);
     let refused = builder.restore(&backup).expect_err("it is of group 1");
     assert!(refused.to_string().contains("not of group 2"), "{refused}");
     let restore = |more: &[&str]| {
@@ -157,7 +158,7 @@ fn a_stopped_node_takes_the_backup_of_another_group_only_on_request() {
 
 #[test]
 fn leaders_spread_except_one_that_was_transferred() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     // Only the first host can win the first elections.
     let group = |id, at: usize| {
         let timeout = Duration::from_secs(if at == 0 { 1 } else { 3 });
@@ -189,12 +190,12 @@ fn leaders_spread_except_one_that_was_transferred() {
 
 #[test]
 fn the_admin_tool_lists_deletes_and_restores_groups() {
-    let hosts = Hosts::start();
+    let hosts = Rig::three_hosts();
     let (_steady, (_old, backup)) = (open_all(&hosts, 1), backed_up(&hosts, 2));
     let admin = |line: &str, code: i32, says: &str| {
         let mut command = Command::new(ringraft());
         command
-            .args(["admin", "--peers", &hosts.members[0].addr])
+            .args(["admin", "--peers", &hosts.places.members[0].addr])
             .args(line.split(' '));
         let output = command.output().expect("it runs");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
@@ -212,6 +213,7 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     admin("status --group 2", 2, "group 2");
     admin("delete-group --group 1 --node 9", 2, "node 9 is unknown");
     let members = hosts
+        .places
         .members
         .iter()
         .map(|member| format!("{}={}", member.id, member.addr));
@@ -251,7 +253,7 @@ fn the_admin_tool_lists_deletes_and_restores_groups() {
     admin("remove 3 --group 2", 0, "members of entry");
     until("the alarm has ended", || {
         let mut command = Command::new(ringraft());
-        command.args(["admin", "--peers", &hosts.members[0].addr, "status"]);
+        command.args(["admin", "--peers", &hosts.places.members[0].addr, "status"]);
         command.output().expect("it runs").status.success()
     });
 }

@@ -11,7 +11,7 @@ use ringraft::{Batch, Node, StateMachine};
 use storage::medium::disk::DiskLock;
 
 use super::on_disk::{Tally, fill_and_snapshot, start_single};
-use super::{DEADLINE, PLANS, Places, Three, answer, block_on, commit, hasty, until};
+use super::{DEADLINE, PLANS, Places, Rig, answer, block_on, commit, hasty, until};
 
 fn command_of(item: FeedItem<'_>) -> &[u8] {
     match item.event {
@@ -41,7 +41,7 @@ fn until_applied(node: &Node) {
 #[test]
 fn a_waiting_subscriber_on_any_node_gets_each_command_in_order() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         let readers = three.nodes.iter().enumerate().map(|(at, node)| {
             let mut feed = node
                 .subscribe_at(Position::at(0))

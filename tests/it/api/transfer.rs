@@ -207,11 +207,11 @@ fn a_leader_that_is_removed_costs_clients_of_the_others_no_error() {
 
 #[test]
 fn the_voter_with_the_highest_priority_leads() {
-    let (listeners, mut members) = three_members();
-    for (member, priority) in members.iter_mut().zip([1, 2, 3]) {
+    let mut three = Rig::new();
+    for (member, priority) in three.places.members.iter_mut().zip([1, 2, 3]) {
         member.priority = Some(priority);
     }
-    let three = Three::start_as((listeners, members), Machine::new, |builder| {
+    three.start_initial_members(&Machine::new, &|builder| {
         builder
             .election_timeout(Duration::from_millis(300))
             .fail_back(Duration::ZERO)
@@ -232,7 +232,7 @@ fn the_voter_with_the_highest_priority_leads() {
 
 #[test]
 fn a_transfer_that_cannot_succeed_is_refused() {
-    let three = Three::start(|it| it);
+    let three = Rig::three(|it| it);
     let leader = three.until_leader(&[0, 1, 2]);
     let transfer = |at: usize, to| match three.nodes[at].transfer_leadership(to) {
         Ok(pending) => answer(pending),

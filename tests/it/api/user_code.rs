@@ -348,7 +348,7 @@ fn the_trial_of_a_snapshot_fails_like_any_other_snapshot() {
     ];
     for (method, panics, stops) in cases {
         let plan = Plan::new(method, panics);
-        let three = Three::start_with(|_| Faulty::new(&plan), |builder| builder);
+        let three = Rig::three_with(|_| Faulty::new(&plan), |builder| builder);
         let node = &three.nodes[0];
         commit(node, b"x");
         let checkpoint = node.snapshot().and_then(answer);

@@ -43,7 +43,7 @@ fn handles_can_be_sent_and_shared_between_threads() {
 #[test]
 fn a_watch_follows_elections_and_ends_with_its_node() {
     for threads in PLANS {
-        let three = Three::start(|builder| builder.threads(threads.clone()));
+        let three = Rig::three(|builder| builder.threads(threads.clone()));
         let leader = three.until_leader(&[0, 1, 2]);
         let follower = three.nodes[three.follower_of(leader)].clone();
         let old = NodeId(leader as u32 + 1);
@@ -159,7 +159,7 @@ fn a_watcher_that_blocks_its_waker_holds_up_no_thread_that_waits() {
             drop(self.1.wait_while(shut, |shut| *shut).expect("no panic"));
         }
     }
-    let three = Three::start(|builder| builder.threads(Threads::SeparateApply));
+    let three = Rig::three(|builder| builder.threads(Threads::SeparateApply));
     let leader = three.until_leader(&[0, 1, 2]);
     let follower = &three.nodes[three.follower_of(leader)];
     let blocking = Arc::new(Blocking(

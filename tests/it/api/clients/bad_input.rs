@@ -11,7 +11,7 @@ use ringraft_client::{Client, Cluster, Consistency, Error, Options};
 use ringraft_session::wire::{self, Call, Commands, Outcome, Response};
 
 use super::raw::{Raw, frame, hello};
-use super::{Service, count, echo, outcome};
+use super::{Rig, count, echo, outcome};
 use crate::api::{Journal, Machine, listen};
 use crate::until;
 
@@ -45,7 +45,7 @@ pub(super) fn outcomes(raw: &mut Raw, count: usize) -> Vec<Outcome> {
 
 #[test]
 fn garbage_and_oversized_frames_close_their_connection() {
-    let service = Service::one(&ServeOptions::new().max_request_bytes(10_000));
+    let service = Rig::serving_one(&ServeOptions::new().max_request_bytes(10_000));
     let client = service.client();
     let mut damaged = empty_commands(1, 1, 1);
     damaged[20] ^= 1;
@@ -86,7 +86,7 @@ fn garbage_and_oversized_frames_close_their_connection() {
 
 #[test]
 fn a_wrong_version_and_a_server_of_garbage_are_named() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let mut raw = Raw::connect(service.addresses[0]);
     raw.send(&hello(6, 5));
     let refusal: OwnedFrame = raw.next().expect("a refusal");
@@ -117,7 +117,7 @@ fn a_wrong_version_and_a_server_of_garbage_are_named() {
 
 #[test]
 fn an_old_client_is_told_to_upgrade() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     for version in [1, 2, 3] {
         let mut old = Raw::connect(service.addresses[0]);
         old.send(&hello(version, 1));
@@ -172,7 +172,7 @@ fn an_old_node_is_named_at_once() {
 
 #[test]
 fn a_client_that_never_reads_is_not_read_either_and_is_closed() {
-    let service = Service::one(
+    let service = Rig::serving_one(
         &ServeOptions::new()
             .max_unsent_bytes(64 << 10)
             .idle_timeout(Duration::from_secs(2)),
@@ -211,7 +211,7 @@ fn a_client_that_never_reads_is_not_read_either_and_is_closed() {
 
 #[test]
 fn unread_replies_are_discarded_beyond_the_limit() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let mut raw = Raw::greeted(service.addresses[0]);
     let read = frame(wire::CALL, |out| {
         Call::Read {
@@ -236,7 +236,7 @@ fn unread_replies_are_discarded_beyond_the_limit() {
 #[test]
 fn commands_beyond_the_limit_of_a_connection_are_busy_and_its_answers_reach_no_other() {
     let journal = Journal::default();
-    let service = Service::start(
+    let service = Rig::serving(
         1,
         &ServeOptions::new().max_in_flight(10),
         || Machine::new(&journal),
@@ -256,7 +256,7 @@ fn commands_beyond_the_limit_of_a_connection_are_busy_and_its_answers_reach_no_o
 
 #[test]
 fn silent_connections_keep_no_client_out_and_one_client_too_many_is_told() {
-    let service = Service::one(&ServeOptions::new().max_connections(1));
+    let service = Rig::serving_one(&ServeOptions::new().max_connections(1));
     let silent: Vec<_> = (0..140)
         .map(|_| Raw::connect(service.addresses[0]))
         .collect();
@@ -277,14 +277,13 @@ fn silent_connections_keep_no_client_out_and_one_client_too_many_is_told() {
 
 #[test]
 fn a_client_does_not_move_to_another_cluster() {
-    let mut ours = Service::one(&ServeOptions::new());
-    let other = Service::start(1, &ServeOptions::new(), echo, |builder| {
+    let mut ours = Rig::serving_one(&ServeOptions::new());
+    let other = Rig::serving(1, &ServeOptions::new(), echo, |builder| {
         builder.cluster("other")
     });
     let client = ours.client();
     assert_eq!(count(client.propose(b"+")), 1);
-    ours.nodes.insert(0, other.nodes[0].clone());
-    ours.cut_connections();
+    ours.reopen_port(0, &other.nodes[0]);
     let result = outcome(client.read(b"", Consistency::Stale));
     assert!(
         matches!(&result, Err(Error::Refused(why)) if why.contains("another group")),
@@ -294,7 +293,7 @@ fn a_client_does_not_move_to_another_cluster() {
 
 #[test]
 fn wrong_addresses_and_options_are_named() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let (node, taken) = (&service.nodes[0], service.addresses[0]);
     for (error, says) in [
         (

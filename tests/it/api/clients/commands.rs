@@ -7,7 +7,7 @@ use ringraft::session::{Request, SessionLimits, Sessions};
 use ringraft::{NodeId, ServeOptions};
 use ringraft_client::{Client, Consistency, Error, Options, Pipeline};
 
-use super::{Echo, Service, count, echo, outcome, total};
+use super::{Echo, Rig, count, echo, outcome, total};
 use crate::api::{Journal, MAX_ENTRY, Machine, answer, block_on, commit, lead};
 use crate::{DEADLINE, until};
 
@@ -15,7 +15,7 @@ const SHORT: Duration = Duration::from_millis(500);
 
 #[test]
 fn a_client_finds_the_leader_and_follows_it() {
-    let service = Service::three();
+    let service = Rig::serving_three();
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let ports = silent
         .local_addr()
@@ -35,7 +35,7 @@ fn a_client_finds_the_leader_and_follows_it() {
 
 #[test]
 fn a_follower_answers_each_kind_of_read_and_is_left_only_if_it_does_not_forward() {
-    let service = Service::start(3, &ServeOptions::new(), echo, |builder| {
+    let service = Rig::serving(3, &ServeOptions::new(), echo, |builder| {
         builder.forward(false)
     });
     let written = outcome(service.client().propose(b"+")).expect("applied");
@@ -67,7 +67,7 @@ fn a_follower_answers_each_kind_of_read_and_is_left_only_if_it_does_not_forward(
 
 #[test]
 fn tasks_share_a_client() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let (client, runtime) = (
         service.client(),
         tokio::runtime::Runtime::new().expect("a runtime"),
@@ -93,7 +93,7 @@ fn tasks_share_a_client() {
 #[test]
 fn each_command_counts_once_while_leaders_change_and_fail() {
     const COMMANDS: u64 = 10_000;
-    let service = Service::three();
+    let service = Rig::serving_three();
     let mut pipeline = Pipeline::new(&service.addresses, &Options::new()).expect("a client");
     (0..COMMANDS).for_each(|tag| pipeline.propose(tag, b"+").expect("room"));
     let (mut tags, mut counts) = (Vec::new(), Vec::new());
@@ -129,14 +129,14 @@ fn a_command_whose_reply_is_lost_is_retried_only_in_a_session() {
     for has_sessions in [true, false] {
         let (journal, options) = (Journal::default(), ServeOptions::new());
         let mut service = if has_sessions {
-            Service::start(
+            Rig::serving(
                 1,
                 &options,
                 || Sessions::new(Machine::new(&journal), SessionLimits::default()),
                 |it| it,
             )
         } else {
-            Service::start(1, &options, || Machine::new(&journal), |it| it)
+            Rig::serving(1, &options, || Machine::new(&journal), |it| it)
         };
         let client = service.client();
         assert_eq!(count(client.propose(b"first")), 1);
@@ -159,7 +159,7 @@ fn a_command_whose_reply_is_lost_is_retried_only_in_a_session() {
 fn a_full_node_is_busy_and_the_commands_that_it_took_survive_their_connection() {
     let journal = Journal::default();
     let machine = || Sessions::new(Machine::new(&journal), SessionLimits::default());
-    let mut service = Service::start(1, &ServeOptions::new(), machine, |builder| {
+    let mut service = Rig::serving(1, &ServeOptions::new(), machine, |builder| {
         builder.max_pending(64)
     });
     // A pipeline sends all commands together. One that comes after a `Busy` would wait in the
@@ -205,7 +205,7 @@ fn a_full_node_is_busy_and_the_commands_that_it_took_survive_their_connection() 
 #[test]
 fn a_timeout_says_whether_the_command_may_have_been_applied() {
     let journal = Journal::default();
-    let mut service = Service::start(
+    let mut service = Rig::serving(
         1,
         &ServeOptions::new().max_in_flight(1),
         || Machine::new(&journal),
@@ -243,7 +243,7 @@ fn a_timeout_says_whether_the_command_may_have_been_applied() {
 
 #[test]
 fn a_removed_node_answers_no_stale_read() {
-    let service = Service::three();
+    let service = Rig::serving_three();
     let members = service.nodes[2].members();
     until("node 1 is removed", || {
         lead(&service.nodes[1..], 3);
@@ -268,7 +268,7 @@ fn a_removed_node_answers_no_stale_read() {
 #[test]
 fn the_end_of_a_session_is_reported_and_the_next_command_opens_another() {
     let machine = || Sessions::new(Echo::default(), SessionLimits::default().with_sessions(1));
-    let service = Service::start(1, &ServeOptions::new(), machine, |it| it);
+    let service = Rig::serving(1, &ServeOptions::new(), machine, |it| it);
     let client = service.client();
     assert_eq!(count(client.propose(b"+")), 1);
     let first = client.session();
@@ -291,7 +291,7 @@ fn the_end_of_a_session_is_reported_and_the_next_command_opens_another() {
 #[test]
 fn an_idle_client_keeps_its_session() {
     let limits = SessionLimits::default().with_expire_after(Duration::from_secs(3));
-    let service = Service::start(
+    let service = Rig::serving(
         1,
         &ServeOptions::new(),
         || Sessions::new(Echo::default(), limits),
@@ -318,7 +318,7 @@ fn an_idle_client_keeps_its_session() {
 
 #[test]
 fn commands_keep_their_order_and_adapt_to_a_smaller_window() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let client = service.client();
     let run = |commands| {
         (0..commands)
@@ -337,7 +337,7 @@ fn commands_keep_their_order_and_adapt_to_a_smaller_window() {
 
 #[test]
 fn a_request_that_is_too_long_fails_alone() {
-    let service = Service::one(&ServeOptions::new().max_request_bytes(100_000));
+    let service = Rig::serving_one(&ServeOptions::new().max_request_bytes(100_000));
     let (client, fits) = (
         service.client(),
         MAX_ENTRY - ringraft::session::NUMBERED_BYTES,
@@ -354,7 +354,7 @@ fn a_request_that_is_too_long_fails_alone() {
 
 #[test]
 fn long_replies_arrive_although_the_node_buffers_few() {
-    let service = Service::one(&ServeOptions::new().max_unsent_bytes(1000));
+    let service = Rig::serving_one(&ServeOptions::new().max_unsent_bytes(1000));
     let client = service.client();
     let pending: Vec<_> = (0..40)
         .flat_map(|_| {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use ringraft::ServeOptions;
 use ringraft_client::{Client, Consistency, Error, Options, Position};
 
-use super::{Service, count, echo, outcome};
+use super::{Rig, count, echo, outcome};
 use crate::api::listen;
 use crate::{DEADLINE, until};
 
 /// Two nodes with one command, of which the leader has failed.
-fn without_majority() -> Service {
-    let service = Service::start(2, &ServeOptions::new(), echo, |it| it);
+fn without_majority() -> Rig {
+    let service = Rig::serving(2, &ServeOptions::new(), echo, |it| it);
     let client = Client::new(&service.addresses[..1], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"old")), 1);
     service.nodes[1].abort();
@@ -22,8 +22,8 @@ fn without_majority() -> Service {
 }
 
 /// One node of generation 1, with two commands.
-fn next_generation() -> Service {
-    let service = Service::start(1, &ServeOptions::new(), echo, |it| it.generation(1));
+fn next_generation() -> Rig {
+    let service = Rig::serving(1, &ServeOptions::new(), echo, |it| it.generation(1));
     (1..=2).for_each(|expected| assert_eq!(count(service.client().propose(b"new")), expected));
     service
 }
@@ -67,7 +67,7 @@ fn a_replica_of_a_deleted_group_serves_nothing_and_judges_no_position() {
 
 #[test]
 fn a_client_does_not_return_to_an_earlier_generation() {
-    let (old, new) = (Service::one(&ServeOptions::new()), next_generation());
+    let (old, new) = (Rig::serving_one(&ServeOptions::new()), next_generation());
     let client = new.client_with(Options::new().timeout(Duration::from_millis(300)));
     until("it is connected", || client.node().is_some());
     client.set_addresses(&old.addresses).expect("valid");
@@ -80,13 +80,13 @@ fn a_client_does_not_return_to_an_earlier_generation() {
 
 #[test]
 fn a_feed_gets_from_another_node_what_is_damaged_on_its_own() {
-    let service = Service::start(2, &ServeOptions::new(), echo, |it| it);
+    let service = Rig::serving(2, &ServeOptions::new(), echo, |it| it);
     let options = Options::new()
         .prefer_leader(false)
         .connection_timeout(DEADLINE);
     let client = service.client_with(options);
     let index = outcome(client.propose(b"precious")).expect("applied").index;
-    let path = service._places.path(1).join("group-0/log");
+    let path = service.places.path(1).join("group-0/log");
     for segment in fs::read_dir(path).expect("listed").flatten() {
         let bytes = fs::read(segment.path()).unwrap_or_default();
         if let Some(at) = bytes.windows(8).position(|it| it == b"precious") {
@@ -107,7 +107,7 @@ fn a_feed_gets_from_another_node_what_is_damaged_on_its_own() {
 
 #[test]
 fn a_running_client_takes_new_addresses() {
-    let service = Service::three();
+    let service = Rig::serving_three();
     let client = Client::new(&service.addresses[2..], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"+")), 1);
     let session = client.session();
@@ -127,7 +127,7 @@ fn a_running_client_takes_new_addresses() {
 
 #[test]
 fn frequent_new_addresses_do_not_keep_the_search_at_a_hung_node() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let (live, [(_first, hung), (_second, other)]) =
         (service.addresses[0].to_string(), [listen(), listen()]);
     let options = Options::new().connection_timeout(Duration::from_millis(500));

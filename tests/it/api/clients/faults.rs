@@ -6,13 +6,11 @@
 //! calls, and no command that was reported as not applied.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
 use ringraft::session::{SessionLimits, Sessions};
-use ringraft::{Batch, Builder, Node, ServeOptions, Server, StateMachine};
+use ringraft::{Batch, Node, ServeOptions, StateMachine};
 use ringraft_client::{
     Client, Consistency, Error, Feed, FeedEvent, Options, Pending, Position, Reply,
 };
@@ -21,8 +19,8 @@ use test_support::rng::Rng;
 
 use super::{Echo, outcome, total};
 use crate::api::snapshots::Volume;
-use crate::api::{Places, lead, placed};
-use crate::{until, until_some};
+use crate::api::{Journal, Rig, lead, placed};
+use crate::until;
 
 const IN_FLIGHT: usize = 24;
 /// Each command ends with these bytes.
@@ -50,8 +48,9 @@ fn clients_are_served_in_order_and_once_under_faults() {
 fn run(seed: u64) {
     use Fault::*;
     let mut rng = Rng::new(seed, "clients", 0);
-    let volumes = Option::from_iter((0..3).map(|_| Volume::of("64m")));
-    let mut site = Site::start(3, Duration::from_millis(300), volumes.unwrap_or_default());
+    let volumes: Option<Vec<_>> = (0..3).map(|_| Volume::of("64m")).collect();
+    let volumes = volumes.unwrap_or_default();
+    let mut site = Rig::proxied(3, Duration::from_millis(300), &volumes);
     let mut users = Vec::from_iter((0..5).map(|id| User::new(id, &site)));
     let mut faults = [
         Hang,
@@ -75,20 +74,20 @@ fn run(seed: u64) {
             at + 1,
             site.nodes[at].status().role
         );
-        strike(fault, at, &mut site, &mut users);
+        strike(fault, at, &mut site, &volumes, &mut users);
     }
     until_served(&mut users);
     check(&site, users);
 }
 
-fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
+fn strike(fault: Fault, at: usize, site: &mut Rig, volumes: &[Volume], users: &mut [User]) {
     match fault {
         Fault::Hang => {
-            let _shut = site.gates[at].lock();
+            let _shut = site.journals[at].shut();
             until_served(users);
         }
         Fault::Lag => {
-            let proxies = [&site.peers[at], &site.ports[at]];
+            let proxies = [&site.peer_proxies[at], &site.client_proxies[at]];
             proxies
                 .iter()
                 .for_each(|it| it.link().read_pause = Duration::from_millis(80));
@@ -98,7 +97,7 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
                 .for_each(|it| it.link().read_pause = Duration::ZERO);
         }
         Fault::FullDisk => {
-            let Some(volume) = site.volumes.get(at) else {
+            let Some(volume) = volumes.get(at) else {
                 return;
             };
             let path = volume.0.path().join("other");
@@ -111,18 +110,18 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
             });
             until_served(users);
             fs::remove_file(path).expect("removed");
-            site.restart(at);
+            site.restart_behind_proxy(at);
         }
         Fault::Crash => {
             site.nodes[at].abort();
             until_served(users);
-            site.restart(at);
+            site.restart_behind_proxy(at);
         }
         Fault::LostForward => {
             lead(&site.nodes, (at as u32 + 1) % 3 + 1);
             let user = &mut users[at];
             user.client
-                .set_addresses([site.ports[at].addr])
+                .set_addresses([site.client_proxies[at].addr])
                 .expect("valid");
             until("the client is at the follower", || {
                 user.client.node() == Some(at as u32 + 1)
@@ -133,15 +132,15 @@ fn strike(fault: Fault, at: usize, site: &mut Site, users: &mut [User]) {
             user.pending
                 .push_back(site.lose(at, &user.client, &user.next_command()));
             until_served(users);
-            let all = site.ports.iter().map(|it| it.addr);
+            let all = site.client_proxies.iter().map(|it| it.addr);
             users[at].client.set_addresses(all).expect("valid");
         }
         Fault::Transfer => lead(&site.nodes, at as u32 + 1),
         Fault::LostBetweenPeers | Fault::LostAtPorts => {
             let proxies = if matches!(fault, Fault::LostAtPorts) {
-                &site.ports
+                &site.client_proxies
             } else {
-                &site.peers
+                &site.peer_proxies
             };
             for _ in 0..3 {
                 proxies
@@ -176,7 +175,7 @@ fn until_served(users: &mut [User]) {
     }
 }
 
-fn check(site: &Site, mut users: Vec<User>) {
+fn check(site: &Rig, mut users: Vec<User>) {
     for user in &mut users {
         user.drain();
         // After that, no command with an unknown outcome is applied.
@@ -189,7 +188,11 @@ fn check(site: &Site, mut users: Vec<User>) {
         }
     }
     let applied = total(
-        &Client::new(site.ports.iter().map(|it| it.addr), &Options::new()).expect("a client"),
+        &Client::new(
+            site.client_proxies.iter().map(|it| it.addr),
+            &Options::new(),
+        )
+        .expect("a client"),
     );
     for user in &mut users {
         until("the feed is complete", || {
@@ -262,7 +265,7 @@ struct User {
 impl User {
     /// The first three begin at a node each. The fourth follows the leader, and the fifth is
     /// impatient.
-    fn new(id: u8, site: &Site) -> Self {
+    fn new(id: u8, site: &Rig) -> Self {
         let is_patient = id < 4;
         let timeout = if is_patient {
             Duration::MAX
@@ -270,7 +273,7 @@ impl User {
             Duration::from_millis(400)
         };
         let options = Options::new().prefer_leader(id == 3).timeout(timeout);
-        let ports = site.ports.iter().cycle().skip(id.into()).take(3);
+        let ports = site.client_proxies.iter().cycle().skip(id.into()).take(3);
         let client = Client::new(ports.map(|it| it.addr), &options).expect("a client");
         Self {
             id,
@@ -349,12 +352,13 @@ impl User {
     }
 }
 
-/// An `Echo` that hangs while its gate is locked. It takes no snapshots, so the log stays.
-pub(super) struct Gated(pub(super) Echo, pub(super) Arc<Mutex<()>>);
+/// An `Echo` that hangs while the gate of its journal is shut. It takes no snapshots, so the log
+/// stays.
+pub(super) struct Gated(pub(super) Echo, pub(super) Journal);
 
 impl StateMachine for Gated {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
-        drop(self.1.lock());
+        self.1.pass();
         self.0.apply(batch)
     }
 
@@ -363,79 +367,51 @@ impl StateMachine for Gated {
     }
 }
 
-/// Nodes that peers and clients reach through proxies.
-pub(super) struct Site {
-    servers: Vec<Server>,
-    pub(super) nodes: Vec<Node>,
-    peers: Vec<Proxy>,
-    pub(super) ports: Vec<Proxy>,
-    gates: Vec<Arc<Mutex<()>>>,
-    /// Makes the builder of the node with this index.
-    builder: Box<dyn Fn(usize) -> Builder + Send + Sync>,
-    /// The disks of the nodes, if they have their own.
-    volumes: Vec<Volume>,
-    _places: Places,
-}
-
-impl Site {
-    pub(super) fn start(count: usize, election_timeout: Duration, volumes: Vec<Volume>) -> Self {
-        let mut places = Places::new();
-        places.members.truncate(count);
-        let behind = places.members.clone();
-        let peers = Vec::from_iter(
-            behind
-                .iter()
-                .map(|it| Proxy::to(it.addr.parse().expect("an address"))),
-        );
-        for (member, proxy) in places.members.iter_mut().zip(&peers) {
+/// # Nodes that peers and clients reach through proxies
+impl Rig {
+    /// Starts `count` nodes. Their data is on the `volumes`, if there are any.
+    pub(super) fn proxied(count: usize, election_timeout: Duration, volumes: &[Volume]) -> Self {
+        let mut site = Self::new();
+        site.places.members.truncate(count);
+        for member in &mut site.places.members {
+            let proxy = Proxy::to(member.addr.parse().expect("an address"));
             member.addr = proxy.addr.to_string();
+            site.peer_proxies.push(proxy);
         }
-        let dirs = Vec::from_iter((0..count).map(|at| match volumes.get(at) {
-            Some(volume) => volume.0.path().join("node"),
-            None => places.data_dir(at),
-        }));
-        let members = places.members.clone();
-        let builder = Box::new(move |at: usize| {
-            placed(&members[at], &dirs[at], &members)
-                .listen(&behind[at].addr)
-                .election_timeout(election_timeout)
+        let dirs = volumes.iter().map(|volume| volume.0.path().join("node"));
+        site.other_dirs = (1..).zip(dirs).collect();
+        site.tune(move |it| {
+            it.election_timeout(election_timeout)
                 .proposal_timeout(election_timeout.max(Duration::from_secs(1)))
                 .max_entry_bytes(16 << 10)
                 .segment_bytes(128 << 10)
         });
-        let gates = Vec::from_iter((0..count).map(|_| Arc::default()));
-        let (nodes, servers): (Vec<_>, Vec<_>) = (0..count)
-            .map(|at| {
-                start_node(
-                    builder(at),
-                    &gates[at],
-                    ([127, 0, 0, 1], places.ports.next()).into(),
-                )
-            })
-            .unzip();
+        (0..count).for_each(|at| site.start_behind_proxy(at));
+        site.serve(&ServeOptions::new());
         until("all seats are taken", || {
-            nodes
+            site.nodes
                 .iter()
                 .map(Node::status)
                 .all(|it| it.applied > 1 && it.applied == it.last && it.open_seats.is_empty())
         });
-        let ports = Vec::from_iter(servers.iter().map(|it| Proxy::to(it.local_addr())));
-        Self {
-            servers,
-            nodes,
-            peers,
-            ports,
-            gates,
-            builder,
-            volumes,
-            _places: places,
-        }
+        site.client_proxies = site.addresses.iter().copied().map(Proxy::to).collect();
+        site
+    }
+
+    fn start_behind_proxy(&mut self, at: usize) {
+        let (id, members) = (at as u32 + 1, &self.places.members);
+        let builder = placed(&members[at], &self.path(id), members).listen(self.addr(id));
+        let journal = Journal::default();
+        let gated = Gated(Echo::default(), journal.clone());
+        let machine = Sessions::new(gated, SessionLimits::default());
+        let started = self.tuned(builder).start(machine);
+        self.insert(id, started.expect("the node starts"), journal);
     }
 
     /// Proposes a command that gets lost between the peers. Waits until the node `at` reaches its
     /// leader again, so that the next command could overtake this one.
     pub(super) fn lose(&self, at: usize, client: &Client, command: &[u8]) -> Pending {
-        let links = || self.peers.iter().map(Proxy::link);
+        let links = || self.peer_proxies.iter().map(Proxy::link);
         links().for_each(|mut it| it.loses = Some(command.into()));
         let pending = client.propose(command).expect("room");
         until("it is lost", || links().any(|it| it.loses.is_none()));
@@ -449,24 +425,10 @@ impl Site {
         pending
     }
 
-    pub(super) fn restart(&mut self, at: usize) {
-        let addr = self.servers.remove(at).local_addr();
+    /// Ends the node `at` and its port at once, and starts both again.
+    pub(super) fn restart_behind_proxy(&mut self, at: usize) {
         self.nodes[at].abort();
-        let (node, server) = start_node((self.builder)(at), &self.gates[at], addr);
-        self.nodes[at] = node;
-        self.servers.insert(at, server);
+        self.start_behind_proxy(at);
+        self.reopen_port(at, &self.nodes[at].clone());
     }
-}
-
-fn start_node(builder: Builder, gate: &Arc<Mutex<()>>, addr: SocketAddr) -> (Node, Server) {
-    let machine = Sessions::new(
-        Gated(Echo::default(), gate.clone()),
-        SessionLimits::default(),
-    );
-    let node = builder.start(machine).expect("the node starts");
-    // A process that another test starts may hold the old socket for a moment.
-    let server = until_some("the port is free", || {
-        node.serve(addr, &ServeOptions::new()).ok()
-    });
-    (node, server)
 }

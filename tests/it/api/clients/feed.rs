@@ -9,7 +9,7 @@ use ringraft_client::{Error, Feed, FeedEvent, Options, Position};
 use ringraft_session::wire::{self, Call, Fetch, Outcome, Response};
 
 use super::raw::{Raw, frame};
-use super::{Service, count, echo, outcome};
+use super::{Rig, count, echo, outcome};
 use crate::api::answer;
 use crate::{DEADLINE, until_some};
 
@@ -32,7 +32,7 @@ fn take(feed: &mut Feed, count: usize) -> Vec<(String, Position)> {
 
 #[test]
 fn a_client_gets_the_feed_of_a_node_and_resumes_after_any_item_on_another() {
-    let service = Service::three();
+    let service = Rig::serving_three();
     let (writer, reader) = (service.client(), service.client());
     let mut feed = reader.subscribe_at(Position::at(1));
     count(writer.propose(b"timer"));
@@ -78,8 +78,8 @@ fn a_client_gets_the_feed_of_a_node_and_resumes_after_any_item_on_another() {
 
 #[test]
 fn a_position_from_another_cluster_gets_an_error() {
-    let services = [(); 2].map(|()| Service::one(&ServeOptions::new()));
-    let [one, other] = services.each_ref().map(Service::client);
+    let services = [(); 2].map(|()| Rig::serving_one(&ServeOptions::new()));
+    let [one, other] = services.each_ref().map(Rig::client);
     for (client, commands) in [(&one, 9), (&other, 4)] {
         (0..commands).for_each(|_| _ = count(client.propose(b"+")));
     }
@@ -95,7 +95,7 @@ fn a_position_from_another_cluster_gets_an_error() {
 
 #[test]
 fn a_client_gets_from_another_node_what_its_own_has_dropped() {
-    let service = Service::start(3, &ServeOptions::new(), echo, |builder| {
+    let service = Rig::serving(3, &ServeOptions::new(), echo, |builder| {
         builder.trailing_entries(0)
     });
     let (client, mut sent) = (service.client(), 0);
@@ -129,7 +129,7 @@ fn a_client_gets_from_another_node_what_its_own_has_dropped() {
 
 #[test]
 fn a_compacted_position_gets_the_index_from_which_to_go_on() {
-    let service = Service::start(1, &ServeOptions::new(), echo, |builder| {
+    let service = Rig::serving(1, &ServeOptions::new(), echo, |builder| {
         builder.trailing_entries(0)
     });
     let client = service.client();
@@ -173,11 +173,11 @@ fn the_outputs_of_one_entry_may_be_longer_than_a_reply_and_are_read_once() {
         fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
     }
 
-    let service = Service::start(1, &ServeOptions::new(), || Fountain, |builder| builder);
+    let service = Rig::serving(1, &ServeOptions::new(), || Fountain, |builder| builder);
     let client = service.client();
     outcome(client.propose(b"+")).expect("applied");
     let (mut feed, mut numbers) = (client.subscribe_at(Position::at(1)), Vec::new());
-    let notes = crate::api::feed::folder(&service._places);
+    let notes = crate::api::feed::folder(&service.places);
     assert!(notes.exists());
     while numbers.len() < 5 {
         let batch = feed.wait(DEADLINE).expect("no error").expect("a batch");
@@ -195,7 +195,7 @@ fn the_outputs_of_one_entry_may_be_longer_than_a_reply_and_are_read_once() {
 
 #[test]
 fn a_thousand_idle_fetches_wait_while_another_is_served_and_end_when_cancelled() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let client = service.client();
     let end = outcome(client.propose(b"+")).expect("applied").index + 1;
     let mut raw = Raw::greeted(service.addresses[0]);
@@ -243,7 +243,7 @@ fn a_thousand_idle_fetches_wait_while_another_is_served_and_end_when_cancelled()
 
 #[test]
 fn a_dropped_feed_leaves_no_request_behind() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let client = service.client_with(Options::new().max_pending(1));
     let end = outcome(client.propose(b"+")).expect("applied").index + 1;
     for _ in 0..100 {
@@ -255,7 +255,7 @@ fn a_dropped_feed_leaves_no_request_behind() {
 
 #[test]
 fn feeds_with_more_answers_than_a_connection_takes_all_catch_up() {
-    let service = Service::one(&ServeOptions::new().max_unsent_bytes(1));
+    let service = Rig::serving_one(&ServeOptions::new().max_unsent_bytes(1));
     let client = service.client();
     (0..10).for_each(|_| _ = count(client.propose(&[7; 60_000])));
     let mut feeds = Vec::from_iter((0..30).map(|_| (client.subscribe_at(Position::at(1)), 0)));
@@ -277,7 +277,7 @@ fn feeds_with_more_answers_than_a_connection_takes_all_catch_up() {
 #[test]
 fn a_client_holds_the_log_of_every_node_until_it_releases_it() {
     let options = ServeOptions::new().max_hold_bytes(1 << 30);
-    let service = Service::start(3, &options, echo, |builder| builder.trailing_entries(0));
+    let service = Rig::serving(3, &options, echo, |builder| builder.trailing_entries(0));
     let client = service.client_with(Options::new().connection_timeout(DEADLINE));
     let firsts_after_snapshots = || {
         (0..4).for_each(|_| _ = count(client.propose(&[7; 60_000])));
@@ -303,7 +303,7 @@ fn a_client_holds_the_log_of_every_node_until_it_releases_it() {
 
 #[test]
 fn a_hold_beyond_the_limits_is_refused_and_changes_no_other() {
-    let service = Service::one(&ServeOptions::new().max_hold_bytes(1000));
+    let service = Rig::serving_one(&ServeOptions::new().max_hold_bytes(1000));
     let (node, client) = (
         &service.nodes[0],
         service.client_with(Options::new().connection_timeout(DEADLINE)),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
@@ -11,76 +10,54 @@ use std::time::Duration;
 
 use ringraft::options::{Group, Guard};
 use ringraft::session::{SessionLimits, Sessions};
-use ringraft::{Batch, Builder, Host, Member, Node, NodeId, ServeOptions, Server, StateMachine};
+use ringraft::{Batch, Builder, Member, Node, NodeId, ServeOptions, Server, StateMachine};
 use ringraft_client::{
     Client, Cluster, ClusterPipeline, Consistency, Error, Feed, FeedEvent, Options, Position,
 };
-use tempfile::TempDir;
 use test_support::proxy::Proxy;
 
 use super::faults::Gated;
-use super::{Echo, Service, count, echo, outcome, total};
+use super::{Echo, count, echo, outcome, total};
 use crate::api::hosts::group_on;
-use crate::api::{Places, answer, listen};
+use crate::api::{Journal, Places, Rig, answer, listen};
 use crate::{DEADLINE, until};
 
 /// No port exposes this group.
 const PRIVATE: u32 = 99;
 
-/// Hosts with a port each, and no group at first.
-pub(super) struct Shards {
-    pub(super) servers: Vec<Server>,
-    hosts: Vec<Host>,
-    members: Vec<Member>,
-    pub(super) addresses: Vec<SocketAddr>,
-    _dir: TempDir,
-}
-
-impl Shards {
-    pub(super) fn start(ids: impl IntoIterator<Item = u32>, options: &ServeOptions) -> Self {
-        Self::named("tests", ids, options)
+/// # Hosts that serve clients
+impl Rig {
+    /// Starts hosts with these ids, with a port each and no group.
+    pub(super) fn shards(ids: impl IntoIterator<Item = u32>, options: &ServeOptions) -> Self {
+        Self::named_shards("tests", &Vec::from_iter(ids), options)
     }
 
-    fn named(name: &str, ids: impl IntoIterator<Item = u32>, options: &ServeOptions) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let (mut hosts, mut members, mut servers) = (Vec::new(), Vec::new(), Vec::new());
-        for id in ids {
-            let (listener, addr) = listen();
-            let member = Member::voter(NodeId(id), addr);
-            let builder = Host::builder(
-                member.id,
-                dir.path().join(id.to_string()),
-                &member.addr,
-                name,
-            );
-            let host = builder.listener(listener).start().expect("the host starts");
+    fn named_shards(name: &str, ids: &[u32], options: &ServeOptions) -> Self {
+        let mut shards = Self::new();
+        let member = |id: &u32| Member::voter(NodeId(*id), shards.free_address().to_string());
+        shards.places.members = ids.iter().map(member).collect();
+        shards.start_hosts(name);
+        for host in &shards.hosts {
             let server = host.serve("127.0.0.1:0", options, |group| group != PRIVATE);
-            servers.push(server.expect("a free port"));
-            hosts.push(host);
-            members.push(member);
+            shards.servers.push(server.expect("a free port"));
         }
-        Self {
-            addresses: servers.iter().map(Server::local_addr).collect(),
-            servers,
-            hosts,
-            members,
-            _dir: dir,
-        }
+        shards.addresses = shards.servers.iter().map(Server::local_addr).collect();
+        shards
     }
 
-    fn of(count: u32) -> Self {
-        Self::start(1..=count, &ServeOptions::new())
+    fn shards_of(count: u32) -> Self {
+        Self::shards(1..=count, &ServeOptions::new())
     }
 
     /// The builder of a group on the host `at`, with the hosts `founders` as its list.
-    pub(super) fn group(&self, at: usize, id: u32, founders: &[usize]) -> Builder<Group> {
-        let list = Vec::from_iter(founders.iter().map(|at| self.members[*at].clone()));
+    pub(super) fn group_among(&self, at: usize, id: u32, founders: &[usize]) -> Builder<Group> {
+        let list = Vec::from_iter(founders.iter().map(|at| self.places.members[*at].clone()));
         group_on(&self.hosts[at], id, &list).election_timeout(Duration::from_millis(300))
     }
 
     /// Founds a group on these hosts.
-    pub(super) fn open(&self, id: u32, on: &[usize]) -> Vec<Node> {
-        let open = |at: &usize| self.group(*at, id, on).start(echo());
+    pub(super) fn open_on(&self, id: u32, on: &[usize]) -> Vec<Node> {
+        let open = |at: &usize| self.group_among(*at, id, on).start(echo());
         let nodes: Result<_, _> = on.iter().map(open).collect();
         nodes.expect("the group opens")
     }
@@ -113,7 +90,7 @@ fn outputs(feed: &mut Feed, count: usize) -> Vec<Vec<u8>> {
 
 #[test]
 fn a_client_finds_each_leader_although_the_first_hosts_lack_the_group_or_hang() {
-    let shards = Shards::of(4);
+    let shards = Rig::shards_of(4);
     let (_hung, silent) = listen();
     let named = shards
         .addresses
@@ -122,7 +99,7 @@ fn a_client_finds_each_leader_although_the_first_hosts_lack_the_group_or_hang() 
     let options = Options::new().connection_timeout(Duration::MAX);
     let cluster = Cluster::new([silent].into_iter().chain(named), &options).expect("a client");
     for (id, on) in [(7, &[1, 2, 3][..]), (u32::MAX, &[3]), (0, &[0, 2, 3])] {
-        let nodes = shards.open(id, on);
+        let nodes = shards.open_on(id, on);
         let client = cluster.group(id);
         assert_eq!(count(client.propose(b"+")), 1);
         for (node, expected) in nodes.iter().zip(2..) {
@@ -153,16 +130,16 @@ fn threads_and_connections_grow_with_the_hosts_and_end_with_the_client() {
 
     const GROUPS: u32 = 16;
     // No other test has these ids, which the names of the threads show.
-    let shards = Shards::start([9801, 9802], &ServeOptions::new());
-    let gate = Arc::<Mutex<()>>::default();
+    let shards = Rig::shards([9801, 9802], &ServeOptions::new());
+    let journal = Journal::default();
     let open = |id: u32| {
         let at = id as usize % 2;
         let machine = Sessions::new(
-            Gated(Echo::default(), gate.clone()),
+            Gated(Echo::default(), journal.clone()),
             SessionLimits::default(),
         );
         shards
-            .group(at, id, &[at])
+            .group_among(at, id, &[at])
             .start(machine)
             .expect("it opens")
     };
@@ -170,7 +147,7 @@ fn threads_and_connections_grow_with_the_hosts_and_end_with_the_client() {
     let cluster = shards.cluster();
     (0..GROUPS).for_each(|id| assert_eq!(add(&cluster.group(id)), 1));
 
-    let (shut, wakers) = (gate.lock(), Arc::<Wakers>::default());
+    let (shut, wakers) = (journal.shut(), Arc::<Wakers>::default());
     let waker = Waker::from(wakers.clone());
     let propose = |id| {
         let mut pending = cluster.group(id).propose(b"+").expect("room");
@@ -209,8 +186,8 @@ fn threads_and_connections_grow_with_the_hosts_and_end_with_the_client() {
 
 #[test]
 fn commands_and_a_feed_follow_a_group_to_a_host_that_the_client_learns_later() {
-    let shards = Shards::of(2);
-    let old = shards.open(5, &[0]).remove(0);
+    let shards = Rig::shards_of(2);
+    let old = shards.open_on(5, &[0]).remove(0);
     let cluster = Cluster::new(&shards.addresses[..1], &Options::new()).expect("a client");
     let client = cluster.group(5);
     assert_eq!(add(&client), 1);
@@ -218,8 +195,11 @@ fn commands_and_a_feed_follow_a_group_to_a_host_that_the_client_learns_later() {
     assert_eq!(outputs(&mut feed, 1), [b"+"]);
     cluster.set_addresses(&shards.addresses).expect("valid");
 
-    let new = shards.group(1, 5, &[]).start(echo()).expect("it opens");
-    let [first, second] = [0, 1].map(|at| shards.members[at].clone());
+    let new = shards
+        .group_among(1, 5, &[])
+        .start(echo())
+        .expect("it opens");
+    let [first, second] = [0, 1].map(|at| shards.places.members[at].clone());
     let learner = Member::learner(second.id, &second.addr);
     let mut pending = Vec::new();
     let mut propose = || pending.push(client.propose(format!("c{}", pending.len()).as_bytes()));
@@ -256,8 +236,8 @@ fn each_group_keeps_its_order_reads_and_feed_while_connections_break_and_a_host_
     const GROUPS: u32 = 4;
     const ROUNDS: u64 = 6;
     const BURST: u64 = 20;
-    let shards = Shards::of(3);
-    let _nodes = Vec::from_iter((0..GROUPS).map(|id| shards.open(id, &[0, 1, 2])));
+    let shards = Rig::shards_of(3);
+    let _nodes = Vec::from_iter((0..GROUPS).map(|id| shards.open_on(id, &[0, 1, 2])));
     let proxies = Vec::from_iter(shards.addresses.iter().map(|it| Proxy::to(*it)));
     let cluster =
         Cluster::new(proxies.iter().map(|it| it.addr), &Options::new()).expect("a client");
@@ -298,21 +278,21 @@ fn each_group_keeps_its_order_reads_and_feed_while_connections_break_and_a_host_
 #[test]
 fn a_stalled_group_blocks_no_other_on_its_connection() {
     const MAX_PENDING: u64 = 600;
-    let shards = Shards::of(1);
-    let gate = Arc::<Mutex<()>>::default();
+    let shards = Rig::shards_of(1);
+    let journal = Journal::default();
     let machine = Sessions::new(
-        Gated(Echo::default(), gate.clone()),
+        Gated(Echo::default(), journal.clone()),
         SessionLimits::default(),
     );
-    let builder = shards.group(0, 1, &[0]).own_apply_thread(true);
+    let builder = shards.group_among(0, 1, &[0]).own_apply_thread(true);
     let stalled = builder.max_pending(64).start(machine).expect("it opens");
-    let _healthy = shards.open(2, &[0]);
+    let _healthy = shards.open_on(2, &[0]);
     let options = Options::new().max_pending(MAX_PENDING as usize);
     let cluster = Cluster::new(&shards.addresses, &options).expect("a client");
     let [slow, fast] = [1, 2].map(|id| cluster.group(id));
     assert_eq!([&slow, &fast].map(add), [1, 1]);
 
-    let shut = gate.lock();
+    let shut = journal.shut();
     let waiting = Vec::from_iter((0..MAX_PENDING).map(|_| slow.propose(&[b'.'; 1000])));
     assert_eq!(slow.propose(b"+").err(), Some(Error::Busy));
     until("the group is full", || stalled.status().pending == 64);
@@ -327,8 +307,8 @@ fn a_stalled_group_blocks_no_other_on_its_connection() {
 
 #[test]
 fn an_unknown_group_is_named_and_a_known_one_is_awaited() {
-    let shards = Shards::of(2);
-    let _private = shards.open(PRIVATE, &[0]);
+    let shards = Rig::shards_of(2);
+    let _private = shards.open_on(PRIVATE, &[0]);
     let cluster = shards.cluster();
     for group in [3, PRIVATE] {
         let client = cluster.group(group);
@@ -349,7 +329,7 @@ fn an_unknown_group_is_named_and_a_known_one_is_awaited() {
     }
 
     // The port does not keep the group open.
-    let (nodes, client) = (shards.open(3, &[1]), cluster.group(3));
+    let (nodes, client) = (shards.open_on(3, &[1]), cluster.group(3));
     assert_eq!(count(client.propose(b"+")), 1);
     drop(nodes);
     until("the group has closed", || {
@@ -359,7 +339,7 @@ fn an_unknown_group_is_named_and_a_known_one_is_awaited() {
     let early = early
         .wait_timeout(Duration::from_millis(300))
         .expect_err("it waits");
-    let _nodes = shards.open(3, &[1]);
+    let _nodes = shards.open_on(3, &[1]);
     assert_eq!(count(Ok(early)), 2);
 
     // A host that is down may have the group.
@@ -394,9 +374,9 @@ fn no_group_of_a_client_goes_to_another_cluster_of_the_same_name() {
 
 fn assert_clusters_stay_apart(names: [&str; 2]) {
     let options = ServeOptions::new().max_hold_bytes(1 << 20);
-    let [ours, theirs] = names.map(|name| Shards::named(name, [1], &options));
-    let _nodes = [0, 1, 2].map(|id| ours.open(id, &[0]));
-    let foreign = [0, 1, 2, 3].map(|id| theirs.open(id, &[0]).remove(0));
+    let [ours, theirs] = names.map(|name| Rig::named_shards(name, &[1], &options));
+    let _nodes = [0, 1, 2].map(|id| ours.open_on(id, &[0]));
+    let foreign = [0, 1, 2, 3].map(|id| theirs.open_on(id, &[0]).remove(0));
     until("they are fit", || {
         foreign.iter().all(|it| it.fitness().is_ok())
     });
@@ -423,10 +403,10 @@ fn assert_clusters_stay_apart(names: [&str; 2]) {
 
 #[test]
 fn no_group_of_a_client_goes_to_another_cluster_with_another_lowest_group() {
-    let [ours, theirs] = [(); 2].map(|()| Shards::of(1));
-    let own = [0, 1, 2].map(|id| ours.open(id, &[0]).remove(0));
-    let [first, third] = [1, 3].map(|id| theirs.open(id, &[0]).remove(0));
-    let later = theirs.group(0, 2, &[0]).generation(1).start(echo());
+    let [ours, theirs] = [(); 2].map(|()| Rig::shards_of(1));
+    let own = [0, 1, 2].map(|id| ours.open_on(id, &[0]).remove(0));
+    let [first, third] = [1, 3].map(|id| theirs.open_on(id, &[0]).remove(0));
+    let later = theirs.group_among(0, 2, &[0]).generation(1).start(echo());
     let foreign = [first, later.expect("it opens"), third];
     until("they are fit", || {
         own.iter().chain(&foreign).all(|it| it.fitness().is_ok())
@@ -455,7 +435,7 @@ fn no_group_of_a_client_goes_to_another_cluster_with_another_lowest_group() {
 
 #[test]
 fn the_client_of_a_single_group_does_not_go_to_a_restored_copy() {
-    let original = Service::start(1, &ServeOptions::new(), echo, |it| it.cluster("orders"));
+    let original = Rig::serving(1, &ServeOptions::new(), echo, |it| it.cluster("orders"));
     assert_eq!(add(&original.client()), 1);
     let places = Places::new();
     let backup = places.dir.path().join("backup");
@@ -481,14 +461,14 @@ fn the_client_of_a_single_group_does_not_go_to_a_restored_copy() {
 
 #[test]
 fn a_stale_read_without_a_leader_chooses_the_cluster_too() {
-    let ours = Shards::of(2);
-    let nodes = ours.open(0, &[0, 1]);
+    let ours = Rig::shards_of(2);
+    let nodes = ours.open_on(0, &[0, 1]);
     assert_eq!(add(&ours.cluster().group(0)), 1);
     until("it has entries", || nodes[0].applied() > 0);
     ours.hosts[1].shutdown().expect("it stops");
     until("it knows no leader", || nodes[0].leader().is_none());
-    let theirs = Shards::named("staging", [1], &ServeOptions::new());
-    let _foreign = theirs.open(1, &[0]);
+    let theirs = Rig::named_shards("staging", &[1], &ServeOptions::new());
+    let _foreign = theirs.open_on(1, &[0]);
 
     let server = ours.hosts[0].serve("127.0.0.1:0", &ServeOptions::new(), |_| true);
     let server = server.expect("a free port");
@@ -500,18 +480,21 @@ fn a_stale_read_without_a_leader_chooses_the_cluster_too() {
 
 #[test]
 fn a_group_that_is_restored_or_created_again_stays_in_the_cluster() {
-    let shards = Shards::of(1);
-    let theirs = Shards::named("staging", [1], &ServeOptions::new());
+    let shards = Rig::shards_of(1);
+    let theirs = Rig::named_shards("staging", &[1], &ServeOptions::new());
     let cluster = shards.cluster();
-    let [old, source] = [&shards, &theirs].map(|it| it.open(1, &[0]).remove(0));
+    let [old, source] = [&shards, &theirs].map(|it| it.open_on(1, &[0]).remove(0));
     assert_eq!(
         [&cluster, &theirs.cluster()].map(|it| add(&it.group(1))),
         [1, 1]
     );
-    let backup = shards._dir.path().join("backup");
+    let backup = shards.file("backup");
     let mut file = std::fs::File::create(&backup).expect("created");
     source.export_snapshot(&mut file).expect("exported");
-    let restored = shards.group(0, 2, &[0]).backup(&backup).backup_of_group(1);
+    let restored = shards
+        .group_among(0, 2, &[0])
+        .backup(&backup)
+        .backup_of_group(1);
     let _restored = restored.start(echo()).expect("it opens");
     assert_eq!(add(&cluster.group(2)), 2);
 
@@ -519,7 +502,7 @@ fn a_group_that_is_restored_or_created_again_stays_in_the_cluster() {
     old.shutdown().expect("it stops");
     shards.hosts[0].delete_group(1).expect("deleted");
     let _new = shards
-        .group(0, 1, &[0])
+        .group_among(0, 1, &[0])
         .generation(1)
         .start(echo())
         .expect("it opens");
@@ -528,14 +511,14 @@ fn a_group_that_is_restored_or_created_again_stays_in_the_cluster() {
 
 #[test]
 fn a_client_that_names_no_group_gets_group_0() {
-    let shards = Shards::of(1);
+    let shards = Rig::shards_of(1);
     let client = Client::new([shards.addresses[0]], &Options::new()).expect("a client");
     assert_eq!(
         outcome(client.propose(b"+")),
         Err(Error::UnknownGroup { group: 0 })
     );
 
-    let _nodes = [shards.open(1, &[0]), shards.open(0, &[0])];
+    let _nodes = [shards.open_on(1, &[0]), shards.open_on(0, &[0])];
     until("the search has found it", || client.node().is_some());
     assert_eq!(add(&client), 1);
     let cluster = shards.cluster();
@@ -547,7 +530,7 @@ fn a_client_that_names_no_group_gets_group_0() {
 
 #[test]
 fn a_cluster_reaches_the_group_of_a_node() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let cluster = Cluster::new(&service.addresses, &Options::new()).expect("a client");
     assert_eq!(count(cluster.group(0).propose(b"+")), 1);
     let other = outcome(cluster.group(1).propose(b"+"));
@@ -561,8 +544,8 @@ fn the_port_of_a_host_has_its_guard_and_ends_with_the_host() {
         std::fs::write(keys.path().join(digit), digit.repeat(64)).expect("written");
         Guard::shared_key(keys.path().join(digit)).expect("a key")
     };
-    let mut shards = Shards::start([1], &ServeOptions::new().guard(guard("1")));
-    let _nodes = shards.open(1, &[0]);
+    let mut shards = Rig::shards([1], &ServeOptions::new().guard(guard("1")));
+    let _nodes = shards.open_on(1, &[0]);
     let [right, wrong] = ["1", "2"].map(|digit| {
         Cluster::new(&shards.addresses, &Options::new().guard(guard(digit))).expect("a client")
     });
@@ -590,8 +573,8 @@ fn the_port_of_a_host_has_its_guard_and_ends_with_the_host() {
 
 #[test]
 fn a_port_serves_the_groups_that_were_open_before_it() {
-    let shards = Shards::of(1);
-    let _nodes = [shards.open(1, &[0]), shards.open(2, &[0])];
+    let shards = Rig::shards_of(1);
+    let _nodes = [shards.open_on(1, &[0]), shards.open_on(2, &[0])];
     let server = shards.hosts[0].serve("127.0.0.1:0", &ServeOptions::new(), |group| group == 2);
     let server = server.expect("a free port");
     let cluster = Cluster::new([server.local_addr()], &Options::new()).expect("a client");
@@ -602,8 +585,8 @@ fn a_port_serves_the_groups_that_were_open_before_it() {
 
 #[test]
 fn a_hold_reaches_the_hosts_of_its_group_on_the_shared_connections() {
-    let shards = Shards::start(1..=3, &ServeOptions::new().max_hold_bytes(1 << 20));
-    let [held, other] = [1, 2].map(|id| shards.open(id, &[1, 2]));
+    let shards = Rig::shards(1..=3, &ServeOptions::new().max_hold_bytes(1 << 20));
+    let [held, other] = [1, 2].map(|id| shards.open_on(id, &[1, 2]));
     let cluster = shards.cluster();
     let client = cluster.group(1);
     assert_eq!(add(&client), 1);
@@ -639,8 +622,13 @@ impl StateMachine for Flood {
 
 #[test]
 fn a_long_batch_of_a_feed_is_not_served_for_the_same_position_of_another_group() {
-    let shards = Shards::of(1);
-    let nodes = [1, 2].map(|id| shards.group(0, id, &[0]).start(Flood).expect("it opens"));
+    let shards = Rig::shards_of(1);
+    let nodes = [1, 2].map(|id| {
+        shards
+            .group_among(0, id, &[0])
+            .start(Flood)
+            .expect("it opens")
+    });
     let cluster = shards.cluster();
     for id in [1, 2] {
         let client = cluster.group(id.into());
@@ -656,10 +644,10 @@ fn a_long_batch_of_a_feed_is_not_served_for_the_same_position_of_another_group()
 fn a_pipeline_sends_more_to_its_groups_than_the_socket_takes_and_closes_each() {
     const GROUPS: u32 = 4;
     const COMMANDS: u64 = 150;
-    let shards = Shards::of(1);
+    let shards = Rig::shards_of(1);
     let open = |id| {
         shards
-            .group(0, id, &[0])
+            .group_among(0, id, &[0])
             .max_entry_bytes(32 << 10)
             .start(echo())
     };
@@ -703,8 +691,8 @@ fn a_pipeline_sends_more_to_its_groups_than_the_socket_takes_and_closes_each() {
 
 #[test]
 fn an_idle_client_keeps_the_session_of_each_group() {
-    let shards = Shards::of(1);
-    let nodes = [1, 2].map(|id| shards.open(id, &[0]).remove(0));
+    let shards = Rig::shards_of(1);
+    let nodes = [1, 2].map(|id| shards.open_on(id, &[0]).remove(0));
     let options = Options::new().keep_alive(Duration::from_millis(20));
     let cluster = Cluster::new(&shards.addresses, &options).expect("a client");
     assert_eq!([1, 2].map(|id| add(&cluster.group(id))), [1, 1]);

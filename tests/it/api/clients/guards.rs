@@ -7,8 +7,7 @@ use ringraft::options::{Guard, TlsFiles};
 use ringraft_client::{Client, Cluster, Consistency, Error, Options};
 use test_support::authority::Authority;
 
-use super::groups::Shards;
-use super::{Service, count, echo, outcome, total};
+use super::{Rig, count, echo, outcome, total};
 
 fn file(dir: &Path, text: String) -> PathBuf {
     let path = dir.join(dir.read_dir().expect("a directory").count().to_string());
@@ -37,7 +36,7 @@ fn tls(dir: &Path, name: &str, issuer: &Authority, trusted: &Authority, cluster:
     .expect("valid files")
 }
 
-fn assert_refused(service: &Service, guard: Guard, says: &str) {
+fn assert_refused(service: &Rig, guard: Guard, says: &str) {
     assert_client_refused(&service.client_with(Options::new().guard(guard)), says);
 }
 
@@ -54,7 +53,7 @@ fn clients_have_a_key_of_their_own() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (peers, clients, authority) =
         (key(dir.path(), "p"), key(dir.path(), "c"), Authority::new());
-    let service = Service::start(
+    let service = Rig::serving(
         1,
         &ServeOptions::new().guard(clients.clone()),
         echo,
@@ -72,7 +71,7 @@ fn clients_have_a_key_of_their_own() {
         "does not use TLS",
     );
     assert_refused(
-        &Service::one(&ServeOptions::new()),
+        &Rig::serving_one(&ServeOptions::new()),
         clients.clone(),
         "protected by nothing",
     );
@@ -91,7 +90,7 @@ fn with_tls_both_sides_check_the_certificate_of_the_other() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (dir, ours, other) = (dir.path(), Authority::new(), Authority::new());
     let service =
-        Service::one(&ServeOptions::new().guard(tls(dir, "node-1.shop", &ours, &ours, "shop")));
+        Rig::serving_one(&ServeOptions::new().guard(tls(dir, "node-1.shop", &ours, &ours, "shop")));
     assert_refused(
         &service,
         tls(dir, "ada", &other, &ours, "shop"),
@@ -127,8 +126,8 @@ fn the_groups_of_a_cluster_share_one_connection_with_tls() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (dir, ours, other) = (dir.path(), Authority::new(), Authority::new());
     let options = ServeOptions::new().guard(tls(dir, "node-1.shop", &ours, &ours, "shop"));
-    let shards = Shards::start([1], &options);
-    let _nodes = [1, 2].map(|id| shards.open(id, &[0]));
+    let shards = Rig::shards([1], &options);
+    let _nodes = [1, 2].map(|id| shards.open_on(id, &[0]));
     let cluster_with = |guard: Guard| {
         Cluster::new(&shards.addresses, &Options::new().guard(guard)).expect("a client")
     };

@@ -15,9 +15,9 @@ fn leases() -> SessionLimits {
     SessionLimits::default().with_leases(EXPIRY)
 }
 
-fn service(limits: SessionLimits) -> Service {
+fn service(limits: SessionLimits) -> Rig {
     let machine = || Sessions::new(Echo::default(), limits);
-    Service::start(1, &ServeOptions::new(), machine, |it| it)
+    Rig::serving(1, &ServeOptions::new(), machine, |it| it)
 }
 
 /// Opens a session, and returns its id.

@@ -15,14 +15,13 @@ mod slow;
 mod streams;
 
 use std::io;
-use std::net::SocketAddr;
 
 use ringraft::session::{SessionLimits, Sessions};
-use ringraft::{Batch, Builder, CapturedState, Node, ServeOptions, Server, StateMachine};
+use ringraft::{Batch, Builder, CapturedState, Node, ServeOptions, StateMachine};
 use ringraft_client::{Client, Consistency, Error, Options, Pending, Reply};
 
-use crate::api::{Places, lead};
-use crate::{DEADLINE, until};
+use crate::api::{Rig, lead};
+use crate::{DEADLINE, until, until_some};
 
 /// Counts the commands, and emits each. A reply is the count; for a command or a query that is a
 /// number, padded to that length.
@@ -69,38 +68,33 @@ fn echo() -> Sessions<Echo> {
     Sessions::new(Echo::default(), SessionLimits::default())
 }
 
-/// Nodes that serve clients. The last one leads.
-struct Service {
-    servers: Vec<Server>,
-    nodes: Vec<Node>,
-    addresses: Vec<SocketAddr>,
-    _places: Places,
-}
-
-impl Service {
-    fn one(options: &ServeOptions) -> Self {
-        Self::start(1, options, echo, |builder| builder)
+/// # Nodes that serve clients
+impl Rig {
+    fn serving_one(options: &ServeOptions) -> Self {
+        Self::serving(1, options, echo, |builder| builder)
     }
 
-    fn three() -> Self {
-        Self::start(3, &ServeOptions::new(), echo, |builder| builder)
+    fn serving_three() -> Self {
+        Self::serving(3, &ServeOptions::new(), echo, |builder| builder)
     }
 
-    fn start<M: StateMachine>(
+    /// Starts `count` nodes with a port each. The last node leads.
+    fn serving<M: StateMachine>(
         count: usize,
         options: &ServeOptions,
         machine: impl Fn() -> M,
         change: impl Fn(Builder) -> Builder,
     ) -> Self {
-        let mut places = Places::new();
-        places.members.truncate(count);
-        let start = |at| {
-            change(places.founder(at))
-                .start(machine())
-                .expect("the node starts")
-        };
-        let nodes: Vec<Node> = (0..count).map(start).collect();
-        lead(&nodes, count as u32);
+        let mut service = Self::new();
+        service.places.members.truncate(count);
+        service.start_initial_members(&|_| machine(), &change);
+        service.serve_when_ready(options);
+        service
+    }
+
+    fn serve_when_ready(&mut self, options: &ServeOptions) {
+        let nodes = &self.nodes;
+        lead(nodes, nodes.len() as u32);
         until("all seats are taken", || {
             nodes
                 .iter()
@@ -109,16 +103,16 @@ impl Service {
         until("all are fit", || {
             nodes.iter().all(|node| node.fitness().is_ok())
         });
-        let serve = |node: &Node| {
-            node.serve(("127.0.0.1", places.ports.next()), options)
-                .expect("a free port")
-        };
-        let servers: Vec<Server> = nodes.iter().map(serve).collect();
-        Self {
-            addresses: servers.iter().map(Server::local_addr).collect(),
-            servers,
-            nodes,
-            _places: places,
+        self.serve(options);
+    }
+
+    /// Opens a port on each node.
+    fn serve(&mut self, options: &ServeOptions) {
+        for at in 0..self.nodes.len() {
+            let addr = self.free_address();
+            let server = self.nodes[at].serve(addr, options);
+            self.servers.push(server.expect("a free port"));
+            self.addresses.push(addr);
         }
     }
 
@@ -132,14 +126,17 @@ impl Service {
 
     /// Closes the port of the only node, and opens it again.
     fn cut_connections(&mut self) {
-        self.servers.clear();
+        self.reopen_port(0, &self.nodes[0].clone());
+    }
+
+    /// Closes the port at this position, and lets `node` open a port at the same address.
+    fn reopen_port(&mut self, at: usize, node: &Node) {
+        drop(self.servers.remove(at));
         // A process that another test starts may hold the old socket for a moment.
-        let server = crate::until_some("the port is free", || {
-            self.nodes[0]
-                .serve(self.addresses[0], &ServeOptions::new())
-                .ok()
+        let server = until_some("the port is free", || {
+            node.serve(self.addresses[at], &ServeOptions::new()).ok()
         });
-        self.servers.push(server);
+        self.servers.insert(at, server);
     }
 }
 

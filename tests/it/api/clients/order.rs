@@ -6,16 +6,15 @@ use ringraft::ServeOptions;
 use ringraft_client::{Client, Error, Options};
 use ringraft_session::wire::{self, Commands, Outcome, Response, Role, Status};
 
-use super::faults::Site;
 use super::raw::{Raw, frame};
-use super::{Service, count, outcome};
+use super::{Rig, count, outcome};
 use crate::api::{lead, listen};
 
 #[test]
 fn no_command_overtakes_one_that_was_lost_on_its_way_to_the_leader() {
-    let site = Site::start(2, Duration::from_secs(3), Vec::new());
+    let site = Rig::proxied(2, Duration::from_secs(3), &[]);
     lead(&site.nodes, 1);
-    let client = Client::new([site.ports[1].addr], &Options::new()).expect("a client");
+    let client = Client::new([site.client_proxies[1].addr], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"open")), 1);
     let deposit = Ok(site.lose(1, &client, b"deposit"));
     let withdrawal = client.propose(b"withdraw");
@@ -24,7 +23,7 @@ fn no_command_overtakes_one_that_was_lost_on_its_way_to_the_leader() {
 
 #[test]
 fn the_commands_after_failed_ones_keep_their_order() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let client = service.client();
     let long = vec![7; crate::api::MAX_ENTRY];
     let pending =

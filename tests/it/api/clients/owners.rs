@@ -10,9 +10,8 @@ use ringraft_session::wire::{self, Call, Claim, Commands, Outcome, Response, Rol
 use ringraft_session::{Answer, Request};
 
 use super::bad_input::outcomes;
-use super::faults::Site;
 use super::raw::{Raw, frame};
-use super::{Echo, Service, count, outcome};
+use super::{Echo, Rig, count, outcome};
 use crate::api::{Journal, Machine, commit, listen};
 use crate::until;
 
@@ -132,7 +131,7 @@ fn assert_owned(addr: SocketAddr, client: &Client) {
 
 #[test]
 fn only_its_client_uses_a_session_also_on_a_new_connection() {
-    let mut service = Service::one(&ServeOptions::new());
+    let mut service = Rig::serving_one(&ServeOptions::new());
     let client = service.client();
     assert_eq!(count(client.propose(b"+")), 1);
     assert_owned(service.addresses[0], &client);
@@ -142,17 +141,17 @@ fn only_its_client_uses_a_session_also_on_a_new_connection() {
 
 #[test]
 fn a_session_has_an_owner_although_a_member_has_been_down_since_the_start() {
-    let mut site = Site::start(3, Duration::from_millis(500), Vec::new());
+    let mut site = Rig::proxied(3, Duration::from_millis(500), &[]);
     site.nodes.iter().for_each(|node| node.abort());
-    (0..2).for_each(|at| site.restart(at));
-    let client = Client::new([site.ports[0].addr], &Options::new()).expect("a client");
+    (0..2).for_each(|at| site.restart_behind_proxy(at));
+    let client = Client::new([site.client_proxies[0].addr], &Options::new()).expect("a client");
     assert_eq!(count(client.propose(b"+")), 1);
-    assert_owned(site.ports[0].addr, &client);
+    assert_owned(site.client_proxies[0].addr, &client);
 }
 
 #[test]
 fn a_session_without_an_owner_is_served_until_its_client_claims_it() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let mut raw = Raw::greeted(service.addresses[0]);
     let mut ask = |request: Vec<u8>| {
         raw.send(&request);
@@ -184,7 +183,7 @@ fn a_session_without_an_owner_is_served_until_its_client_claims_it() {
 #[test]
 fn an_idle_client_learns_that_its_session_has_ended() {
     let machine = || Sessions::new(Echo::default(), SessionLimits::default().with_sessions(1));
-    let service = Service::start(1, &ServeOptions::new(), machine, |it| it);
+    let service = Rig::serving(1, &ServeOptions::new(), machine, |it| it);
     let holder = service.client_with(Options::new().keep_alive(OFTEN));
     assert_eq!(count(holder.propose(b"+")), 1);
     assert_eq!(count(service.client().propose(b"+")), 2);
@@ -223,7 +222,7 @@ fn a_keep_alive_passes_the_reads_and_commands_that_wait_in_the_client() {
 fn a_keep_alive_passes_the_reads_and_commands_that_wait_in_the_node() {
     let journal = Journal::default();
     let machine = || Sessions::new(Machine::new(&journal), SessionLimits::default());
-    let service = Service::start(1, &ServeOptions::new(), machine, |it| {
+    let service = Rig::serving(1, &ServeOptions::new(), machine, |it| {
         it.proposal_timeout(10 * crate::DEADLINE)
     });
     // With this interval, the node sends no keep-alive for the client.
@@ -250,7 +249,7 @@ fn a_keep_alive_passes_the_reads_and_commands_that_wait_in_the_node() {
 
 #[test]
 fn the_node_keeps_a_session_while_a_long_request_arrives() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let mut raw = Raw::greeted(service.addresses[0]);
     raw.send(&call(Call::Claim(CLAIM)));
     assert_eq!(outcomes(&mut raw, 1), [Outcome::Done]);
@@ -289,7 +288,7 @@ fn a_client_repeats_its_first_claim_until_the_node_takes_it() {
 
 #[test]
 fn an_embedded_session_that_a_client_has_claimed_counts_as_expired() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let mut embedded = Session::open(service.nodes.clone(), crate::DEADLINE).expect("opened");
     let (mut raw, session) = (Raw::greeted(service.addresses[0]), embedded.id());
     raw.send(&call(Call::Claim(Claim { session, ..CLAIM })));
@@ -306,7 +305,7 @@ fn an_embedded_session_that_a_client_has_claimed_counts_as_expired() {
 
 #[test]
 fn the_mark_of_an_owner_on_a_session_without_a_key_names_no_session() {
-    let service = Service::one(&ServeOptions::new());
+    let service = Rig::serving_one(&ServeOptions::new());
     let mut embedded = Session::open(service.nodes.clone(), crate::DEADLINE).expect("opened");
     let mut marked = Vec::new();
     Request::Numbered {

@@ -8,7 +8,7 @@ use ringraft::ServeOptions;
 use ringraft_client::Position;
 use ringraft_session::wire::{self, Call, Claim, Commands, FeedEvent, Fetch, Status};
 
-use super::{Service, echo};
+use super::{Rig, echo};
 use crate::{DEADLINE, until_some};
 
 pub(super) struct Raw(pub(super) TcpStream);
@@ -113,7 +113,7 @@ pub(super) fn documented(mark: char) -> Vec<Vec<u8>> {
 
 #[test]
 fn a_node_answers_the_documented_bytes_with_the_documented_bytes() {
-    let service = Service::start(1, &ServeOptions::new(), echo, |builder| {
+    let service = Rig::serving(1, &ServeOptions::new(), echo, |builder| {
         builder.cluster("0x4d")
     });
     let random_half = until_some("the node knows the random half of its group", || {

@@ -8,7 +8,7 @@ use ringraft::{Builder, ServeOptions};
 use ringraft_client::{Client, Consistency, Error, Options, Pipeline, Position};
 use test_support::proxy::Proxy;
 
-use super::{Echo, Service, count, echo, outcome};
+use super::{Echo, Rig, count, echo, outcome};
 use crate::api::{Journal, Machine, answer, lead};
 use crate::{DEADLINE, until};
 
@@ -19,15 +19,15 @@ const RATE: usize = 1_000_000;
 const LOW_RATE: usize = 10_000;
 const LONG: &[u8] = &[7; 60_000];
 
-fn gated(journal: &Journal, change: impl Fn(Builder) -> Builder) -> Service {
+fn gated(journal: &Journal, change: impl Fn(Builder) -> Builder) -> Rig {
     let machine = || Sessions::new(Machine::new(journal), SessionLimits::default());
-    Service::start(1, &ServeOptions::new(), machine, change)
+    Rig::serving(1, &ServeOptions::new(), machine, change)
 }
 
 #[test]
 fn a_command_may_take_longer_on_the_link_than_a_ping_is_given() {
     let options = ServeOptions::new().max_request_bytes(8 << 20);
-    let service = Service::start(1, &options, Machine::default, |builder| {
+    let service = Rig::serving(1, &options, Machine::default, |builder| {
         builder.max_entry_bytes(8 << 20).segment_bytes(32 << 20)
     });
     let link = Proxy::slow(service.addresses[0], RATE, ROUND_TRIP);
@@ -40,7 +40,7 @@ fn a_command_may_take_longer_on_the_link_than_a_ping_is_given() {
 fn a_client_that_receives_a_long_reply_is_not_idle() {
     let idle_timeout = Duration::from_secs(3);
     let options = ServeOptions::new().idle_timeout(idle_timeout);
-    let service = Service::start(1, &options, Echo::default, |it| it);
+    let service = Rig::serving(1, &options, Echo::default, |it| it);
     let link = Proxy::slow(service.addresses[0], RATE / 4, Duration::ZERO);
     let client = Client::new([link.addr], &Options::new()).expect("a client");
     until("it is connected", || client.node().is_some());
@@ -57,7 +57,7 @@ fn a_client_that_receives_a_long_reply_is_not_idle() {
 
 #[test]
 fn a_move_to_the_leader_waits_for_a_command_on_its_way() {
-    let service = Service::start(2, &ServeOptions::new(), echo, |it| it);
+    let service = Rig::serving(2, &ServeOptions::new(), echo, |it| it);
     let links = [1, 0].map(|at| Proxy::slow(service.addresses[at], LOW_RATE, ROUND_TRIP));
     let client = Client::new([links[0].addr], &Options::new()).expect("a client");
     let pending = client.propose(LONG);
@@ -81,9 +81,9 @@ fn a_move_leaves_a_node_without_progress_only_in_a_session() {
         let patient = |builder: Builder| builder.proposal_timeout(10 * DEADLINE);
         let service = if has_sessions {
             let machine = || Sessions::new(machine(), SessionLimits::default());
-            Service::start(2, &ServeOptions::new(), machine, patient)
+            Rig::serving(2, &ServeOptions::new(), machine, patient)
         } else {
-            Service::start(2, &ServeOptions::new(), machine, patient)
+            Rig::serving(2, &ServeOptions::new(), machine, patient)
         };
         let client = service.client();
         until("the client is at the leader", || client.node() == Some(2));
@@ -123,7 +123,7 @@ fn a_leader_that_is_slower_than_its_timeout_gets_a_command_once() {
 
 #[test]
 fn the_pauses_between_refused_attempts_grow() {
-    let service = Service::start(2, &ServeOptions::new(), Echo::default, |builder| {
+    let service = Rig::serving(2, &ServeOptions::new(), Echo::default, |builder| {
         builder.forward(false)
     });
     let link = Proxy::slow(service.addresses[0], 100 * RATE, Duration::ZERO);
@@ -139,7 +139,7 @@ fn the_pauses_between_refused_attempts_grow() {
 
 #[test]
 fn a_client_with_more_load_than_its_link_carries_keeps_getting_replies() {
-    let service = Service::one(&ServeOptions::new().max_in_flight(256));
+    let service = Rig::serving_one(&ServeOptions::new().max_in_flight(256));
     let timeout = Duration::from_secs(3);
     for is_read in [false, true] {
         // The link carries the 256 requests in flight in half a second.
@@ -169,7 +169,7 @@ fn a_client_with_more_load_than_its_link_carries_keeps_getting_replies() {
 
 #[test]
 fn a_feed_gets_a_slow_batch_from_the_only_node_that_has_it() {
-    let service = Service::start(2, &ServeOptions::new(), echo, |builder| {
+    let service = Rig::serving(2, &ServeOptions::new(), echo, |builder| {
         builder.trailing_entries(0)
     });
     service.nodes[0]
@@ -199,7 +199,7 @@ fn a_reader_leaves_a_stalled_follower() {
     let journals = [Journal::default(), Journal::default()];
     let started = std::cell::Cell::new(0);
     let machine = || Machine::new(&journals[started.replace(1)]);
-    let service = Service::start(2, &ServeOptions::new(), machine, |it| it);
+    let service = Rig::serving(2, &ServeOptions::new(), machine, |it| it);
     let options = Options::new().prefer_leader(false);
     let reader = Client::new(service.addresses.clone(), &options).expect("a client");
     until("the reader is at the follower", || reader.node() == Some(1));

@@ -1,7 +1,5 @@
 //! The frames that open and close streams, from a client of single frames.
 
-use std::sync::{Arc, Mutex};
-
 use net::fuzzing::OwnedFrame;
 use ringraft::ServeOptions;
 use ringraft::feed::Position;
@@ -12,12 +10,12 @@ use test_support::rng::{Rng, random_seed};
 
 use super::Echo;
 use super::faults::Gated;
-use super::groups::Shards;
 use super::raw::{Raw, documented, frame_on, hello};
+use crate::api::{Journal, Rig};
 use crate::{DEADLINE, until};
 
 /// After the handshake with a host that lacks group 0.
-fn greeted(shards: &Shards) -> Raw {
+fn greeted(shards: &Rig) -> Raw {
     let mut raw = Raw::connect(shards.addresses[0]);
     raw.send(&hello(4, 4));
     assert_eq!(
@@ -70,7 +68,7 @@ fn next_but_status(raw: &mut Raw) -> OwnedFrame {
 
 #[test]
 fn a_host_answers_the_documented_frames_of_streams() {
-    let shards = Shards::start([1], &ServeOptions::new());
+    let shards = Rig::shards([1], &ServeOptions::new());
     let mut raw = greeted(&shards);
     raw.send(&documented('}').concat());
     let answers = [(); 2].map(|()| raw.next().expect("an answer").encode(true));
@@ -80,8 +78,8 @@ fn a_host_answers_the_documented_frames_of_streams() {
 
 #[test]
 fn a_wrong_frame_of_a_stream_closes_the_connection() {
-    let shards = Shards::start([1], &ServeOptions::new());
-    let _nodes = shards.open(1, &[0]);
+    let shards = Rig::shards([1], &ServeOptions::new());
+    let _nodes = shards.open_on(1, &[0]);
     for bytes in [
         open(0, 1),
         open(1, 1),
@@ -104,19 +102,19 @@ fn a_wrong_frame_of_a_stream_closes_the_connection() {
 
 #[test]
 fn the_closed_streams_of_a_stalled_group_are_bounded_and_their_answers_reach_no_other() {
-    let shards = Shards::start([1], &ServeOptions::new().max_connections(1));
-    let gate = Arc::<Mutex<()>>::default();
-    let builder = shards.group(0, 1, &[0]).own_apply_thread(true);
+    let shards = Rig::shards([1], &ServeOptions::new().max_connections(1));
+    let journal = Journal::default();
+    let builder = shards.group_among(0, 1, &[0]).own_apply_thread(true);
     let stalled = builder
-        .start(Gated(Echo::default(), gate.clone()))
+        .start(Gated(Echo::default(), journal.clone()))
         .expect("it opens");
-    let _healthy = shards.open(2, &[0]);
+    let _healthy = shards.open_on(2, &[0]);
     let mut raw = greeted(&shards);
     open_at_leader(&mut raw, 1, 1);
     raw.send(&command(1, 1));
     assert_eq!(next_but_status(&mut raw).kind, wire::ANSWERS);
 
-    let shut = gate.lock();
+    let shut = journal.shut();
     for number in 2..10 {
         raw.send(&[command(1, number), close(1), open(1, 1)].concat());
     }
@@ -148,16 +146,16 @@ fn the_closed_streams_of_a_stalled_group_are_bounded_and_their_answers_reach_no_
 
 #[test]
 fn a_client_that_has_left_with_requests_to_a_stalled_group_keeps_no_other_out() {
-    let shards = Shards::start([1], &ServeOptions::new().max_connections(1));
-    let gate = Arc::<Mutex<()>>::default();
-    let builder = shards.group(0, 1, &[0]).own_apply_thread(true);
+    let shards = Rig::shards([1], &ServeOptions::new().max_connections(1));
+    let journal = Journal::default();
+    let builder = shards.group_among(0, 1, &[0]).own_apply_thread(true);
     let stalled = builder
         .proposal_timeout(10 * DEADLINE)
-        .start(Gated(Echo::default(), gate.clone()));
-    let (stalled, _healthy) = (stalled.expect("it opens"), shards.open(2, &[0]));
+        .start(Gated(Echo::default(), journal.clone()));
+    let (stalled, _healthy) = (stalled.expect("it opens"), shards.open_on(2, &[0]));
     let mut raw = greeted(&shards);
     open_at_leader(&mut raw, 1, 1);
-    let _shut = gate.lock();
+    let _shut = journal.shut();
     raw.send(&command(1, 1));
     until("the node has taken it", || stalled.status().pending == 1);
     drop(raw);
@@ -175,8 +173,8 @@ fn random_frames_of_streams_leave_nothing_behind_while_a_group_restarts() {
     let seed = random_seed();
     println!("seed {seed}");
     let mut rng = Rng::new(seed, "streams", 0);
-    let shards = Shards::start([1], &ServeOptions::new().max_connections(1));
-    let _steady = shards.open(1, &[0]);
+    let shards = Rig::shards([1], &ServeOptions::new().max_connections(1));
+    let _steady = shards.open_on(1, &[0]);
     let fetch = Call::Fetch(Fetch {
         position: Position::at(1),
         wait_ms: 5000,
@@ -188,7 +186,7 @@ fn random_frames_of_streams_leave_nothing_behind_while_a_group_restarts() {
     };
     let calls = [fetch, read, Call::Cancel, Call::Open];
     for _ in 0..3 {
-        let restarted = shards.open(2, &[0]).remove(0);
+        let restarted = shards.open_on(2, &[0]).remove(0);
         let mut raw = greeted(&shards);
         open_at_leader(&mut raw, STREAMS + 1, 2);
         for number in 1..=600 {

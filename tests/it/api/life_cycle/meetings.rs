@@ -7,7 +7,7 @@ use ringraft::{Batch, StateMachine};
 
 use super::*;
 
-impl Site {
+impl Rig {
     /// Starts a node that is no server of this site.
     fn start_outsider(&self, id: u32, dir: &Path, list: &[Member]) -> Node {
         let builder = small(Node::builder(NodeId(id), dir, list.to_vec()));
@@ -19,7 +19,7 @@ impl Site {
     /// Stops a node, and returns a copy of its directory.
     fn stop_and_copy(&mut self, id: u32) -> PathBuf {
         self.stop(id);
-        let copy = self.nodes.places.dir.path().join(format!("copy-{id}"));
+        let copy = self.file(&format!("copy-{id}"));
         copy_dir(&self.path(id), &copy);
         copy
     }
@@ -45,13 +45,13 @@ fn assert_has_no_majority(node: &Node) {
 
 #[test]
 fn old_machines_that_boot_after_a_move_displace_nobody_and_have_no_vote() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let (old_list, mut old_dirs) = (site.list("1 2 3"), Vec::new());
     for id in [2, 3] {
         old_dirs.push((id, site.stop_and_copy(id)));
         site.new_address(id);
         site.start(id, "1 2 3");
-        let (node, addr) = (NodeId(id), site.nodes.addrs[&id].clone());
+        let (node, addr) = (NodeId(id), site.addr(id));
         site.change(&MemberChange::Move { node, addr });
         site.until_members("1 2 3");
         site.until_all_have(1);
@@ -76,7 +76,7 @@ fn old_machines_that_boot_after_a_move_displace_nobody_and_have_no_vote() {
 
 #[test]
 fn a_copy_at_a_listed_address_gives_no_majority_until_it_is_moved() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let (old_list, old_dir) = (site.list("1 2 3"), site.stop_and_copy(3));
     site.new_address(3);
     site.stop(2);
@@ -92,7 +92,7 @@ fn a_copy_at_a_listed_address_gives_no_majority_until_it_is_moved() {
         assert_has_no_majority(site.node(id));
     }
     site.start(1, "1 2 3");
-    let (node, addr) = (NodeId(3), site.nodes.addrs[&3].clone());
+    let (node, addr) = (NodeId(3), site.addr(3));
     site.change(&MemberChange::Move { node, addr });
     site.until_all_have(count);
     until("the refusals have ended", || {
@@ -102,7 +102,7 @@ fn a_copy_at_a_listed_address_gives_no_majority_until_it_is_moved() {
 
 #[test]
 fn a_copy_gives_a_pair_no_majority() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     site.change(&MemberChange::Remove(NodeId(3)));
     site.stop(3);
     site.until_members("1 2");
@@ -120,13 +120,13 @@ fn a_copy_gives_a_pair_no_majority() {
 
 #[test]
 fn a_voter_that_has_missed_a_promotion_elects_no_copy() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     site.start(4, "1 2 3 4");
     site.change(&MemberChange::Add(site.list("4").remove(0)));
     site.change(&MemberChange::Demote(NodeId(4)));
     until("node 3 has node 4 as a learner", || {
         let members = site.status(3).members;
-        !members.changing && members == site.status(site.leader()).members
+        !members.changing && members == site.status(site.leader_id()).members
     });
     site.stop(3);
     site.change(&MemberChange::Promote(NodeId(4)));
@@ -145,7 +145,7 @@ fn a_voter_that_has_missed_a_promotion_elects_no_copy() {
 
 #[test]
 fn an_edited_list_moves_a_node_although_a_new_one_is_absent() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     site.stop(3);
     site.new_address(3);
     site.start_all("1 2 3", "1 2 3 4");
@@ -156,7 +156,7 @@ fn an_edited_list_moves_a_node_although_a_new_one_is_absent() {
 
 #[test]
 fn a_change_that_needs_a_moved_member_moves_it_or_names_that_step() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     until("all seats are held", || {
         (1..=3).all(|id| site.status(id).open_seats.is_empty())
     });
@@ -179,7 +179,7 @@ fn a_change_that_needs_a_moved_member_moves_it_or_names_that_step() {
 
 #[test]
 fn a_node_whose_address_is_spelled_otherwise_has_not_moved() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     site.stop(2);
     site.stop(3);
     let mut list = site.list("1 2 3");
@@ -191,7 +191,7 @@ fn a_node_whose_address_is_spelled_otherwise_has_not_moved() {
 
 #[test]
 fn nodes_that_have_all_moved_at_once_need_a_reset() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     site.stop_all();
     (1..=3).for_each(|id| site.new_address(id));
     site.start_all("1 2 3", "1 2 3");
@@ -206,7 +206,7 @@ fn nodes_that_have_all_moved_at_once_need_a_reset() {
 
 #[test]
 fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let retired = site.list("1 2 3");
     let dirs = [1, 2].map(|id| (id, site.stop_and_copy(id)));
     (1..=3).for_each(|id| site.wipe(id));
@@ -242,8 +242,8 @@ fn a_cluster_that_has_had_an_address_does_not_stop_the_one_that_has_it_now() {
 }
 
 /// Starts the only voter of a history of its own, with a command.
-fn start_history(site: &Site, id: u32, addr: &str, cluster: &str) -> Node {
-    let dir = site.nodes.places.dir.path().join(format!("{cluster}-{id}"));
+fn start_history(site: &Rig, id: u32, addr: &str, cluster: &str) -> Node {
+    let dir = site.file(&format!("{cluster}-{id}"));
     let builder = Node::builder(NodeId(id), dir, vec![Member::voter(NodeId(id), addr)]);
     let started = small(builder).cluster(cluster).start(Server::default());
     let node = started.expect("the node starts");
@@ -271,8 +271,8 @@ fn until_no_refusal(node: &Node) {
 fn a_node_shows_another_history_that_dials_it_under_any_id_until_that_ends() {
     let cases = [(1, "other", "is not cluster"), (3, "one", "wrong node")];
     let dialers = cases.map(|(id, cluster, words)| {
-        let site = Site::new(false);
-        let addrs = &site.nodes.addrs;
+        let site = Rig::unnamed(false);
+        let addrs = &site.addrs;
         let dialer = start_history(&site, 1, &addrs[&1], "one");
         let dialed = start_history(&site, id, &addrs[&2], cluster);
         set_learner(&dialer, Some(Member::learner(NodeId(2), &addrs[&2])));
@@ -289,8 +289,8 @@ fn a_node_shows_another_history_that_dials_it_under_any_id_until_that_ends() {
 
 #[test]
 fn founders_serve_when_another_cluster_has_left_the_address_of_the_third() {
-    let mut site = Site::new(false).with_majority();
-    let other = start_history(&site, 7, &site.nodes.addrs[&3], "other");
+    let mut site = Rig::unnamed(false).with_majority();
+    let other = start_history(&site, 7, &site.addrs[&3], "other");
     for id in [1, 2] {
         site.start(id, "1 2 3");
         until_refusal(site.node(id), "is not cluster");
@@ -301,8 +301,8 @@ fn founders_serve_when_another_cluster_has_left_the_address_of_the_third() {
 
 #[test]
 fn a_meeting_within_a_cluster_ends_when_no_side_names_the_other_or_one_stops() {
-    let site = Site::new(false);
-    let addrs = &site.nodes.addrs;
+    let site = Rig::unnamed(false);
+    let addrs = &site.addrs;
     let both = [1, 2].map(|id| start_history(&site, id, &addrs[&id], "same"));
     let meet = |dialer: &Node, id| {
         set_learner(dialer, Some(Member::learner(NodeId(id), &addrs[&id])));
@@ -319,7 +319,7 @@ fn a_meeting_within_a_cluster_ends_when_no_side_names_the_other_or_one_stops() {
 
 #[test]
 fn of_two_survivors_that_were_both_reset_one_stops() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     site.stop_all();
     for id in [1, 2] {
         site.start(id, "1 2 3");
@@ -357,7 +357,7 @@ impl StateMachine for Server {
 
 #[test]
 fn a_node_from_a_trial_stops_no_group_with_data() {
-    let site = Site::new(false);
+    let site = Rig::unnamed(false);
     let start = |id| {
         let builder = small(Node::builder(NodeId(id), site.path(id), site.list("1 2 3")));
         let builder = builder.found_with_all(false);
@@ -383,7 +383,7 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
 
 #[test]
 fn a_founder_without_commands_takes_no_entry_of_another_founding() {
-    let mut site = Site::new(false).with_majority();
+    let mut site = Rig::unnamed(false).with_majority();
     site.start_all("1 2 3", "1 2 3");
     until("it has its seat", || {
         let status = site.status(3);
@@ -399,7 +399,7 @@ fn a_founder_without_commands_takes_no_entry_of_another_founding() {
         Some(site.status(3)).filter(|it| it.excluded.is_some() || !it.refusals.is_empty())
     });
     assert!(status.last <= last + 1, "{} entries", status.last);
-    assert!(site.nodes.running[&3].1.commands().is_empty());
+    assert!(site.journal(3).commands().is_empty());
     commit_at_least_once(site.node(2), b"more");
 }
 

@@ -10,38 +10,30 @@ use ringraft::admin::{Hosts, MemberChange};
 use ringraft::feed::Position;
 use ringraft::options::Guard;
 use ringraft::status::{ExclusionCause, Role, Status};
-use ringraft::{Builder, Consistency, Member, Node, NodeId};
+use ringraft::{Consistency, Member, Node, NodeId};
 
-use super::{DEADLINE, Journal, Machine, Nodes, answer, commit, copy_dir, read, small};
+use super::rig::ids;
+use super::{DEADLINE, Journal, Machine, Rig, answer, commit, copy_dir, read, small};
 use crate::{until, until_some};
 
-/// Machines with fixed addresses, on which nodes are started with lists such as `1 2 3`.
-struct Site {
-    nodes: Nodes,
-    follows: bool,
-    tune: fn(Builder) -> Builder,
-}
-
-impl Site {
-    fn new(follows: bool) -> Self {
-        let mut site = Self {
-            nodes: Nodes::new(),
-            follows,
-            tune: |it| it,
-        };
-        (4..=5).for_each(|id| site.new_address(id));
+/// # Machines on which an operator starts nodes with lists
+impl Rig {
+    /// No node runs, and the cluster has no name. With `follows`, the nodes follow their lists.
+    fn unnamed(follows: bool) -> Self {
+        let mut site = Self::new();
+        site.tune(move |it| it.follow_list(follows));
         site
     }
 
     /// Lets a majority found a group at the later starts.
     fn with_majority(mut self) -> Self {
-        self.tune = |it| it.found_with_all(false);
+        self.tune(|it| it.found_with_all(false));
         self
     }
 
     /// Three founders with one command.
-    fn three(follows: bool) -> Self {
-        let mut site = Self::new(follows);
+    fn bootstrapped(follows: bool) -> Self {
+        let mut site = Self::unnamed(follows);
         site.start_all("1 2 3", "1 2 3");
         commit(site.node(1), b"first");
         site.until_all_have(1);
@@ -52,58 +44,9 @@ impl Site {
         site
     }
 
-    fn new_address(&mut self, id: u32) {
-        self.nodes.addrs.remove(&id);
-        self.nodes.addr(id);
-    }
-
-    fn path(&self, id: u32) -> PathBuf {
-        self.nodes.path(id)
-    }
-
-    fn list(&self, list: &str) -> Vec<Member> {
-        let member = |id| Member::voter(NodeId(id), &self.nodes.addrs[&id]);
-        ids(list).map(member).collect()
-    }
-
-    fn start_with(&mut self, id: u32, builder: Builder) {
-        self.stop(id);
-
-        let journal = Journal::default();
-        let machine = Machine::new(&journal);
-        let node = (self.tune)(small(builder))
-            .follow_list(self.follows)
-            .start(machine)
-            .expect("the node starts");
-        self.nodes.running.insert(id, (node, journal));
-    }
-
-    /// Starts a node, or restarts it.
-    fn start(&mut self, id: u32, list: &str) {
-        self.start_with(
-            id,
-            Node::builder(NodeId(id), self.path(id), self.list(list)),
-        );
-    }
-
-    fn start_all(&mut self, nodes: &str, list: &str) {
-        ids(nodes).for_each(|id| self.start(id, list));
-    }
-
-    fn stop(&mut self, id: u32) {
-        if self.nodes.running.contains_key(&id) {
-            self.nodes.stop(id);
-        }
-    }
-
-    fn wipe(&mut self, id: u32) {
-        self.stop(id);
-        self.nodes.wipe(id);
-    }
-
     /// Stops the leader last, so that it hands nothing over. Returns its term.
     fn stop_all(&mut self) -> u64 {
-        let leader = self.leader();
+        let leader = self.leader_id();
         let term = self.status(leader).term;
         (1..=5)
             .filter(|id| *id != leader)
@@ -114,7 +57,7 @@ impl Site {
 
     /// Gives a stopped node the directory at `other`, and moves its own there.
     fn swap(&self, id: u32, other: &Path) {
-        let (own, between) = (self.path(id), self.nodes.places.dir.path().join("between"));
+        let (own, between) = (self.path(id), self.file("between"));
         for (from, to) in [(&*own, &*between), (other, &*own), (&*between, other)] {
             std::fs::rename(from, to).expect("both exist");
         }
@@ -123,41 +66,25 @@ impl Site {
     /// Copies the directory of a node, and starts it again.
     fn copy(&mut self, id: u32, list: &str) -> PathBuf {
         self.stop(id);
-        let copy = self.nodes.places.dir.path().join("copy");
+        let copy = self.file("copy");
         copy_dir(&self.path(id), &copy);
         self.start(id, list);
         copy
     }
 
-    fn node(&self, id: u32) -> &Node {
-        self.nodes.node(id)
-    }
-
-    fn status(&self, id: u32) -> Status {
-        self.node(id).status()
-    }
-
-    fn leader(&self) -> u32 {
-        self.nodes.leader().status().id.0
-    }
-
     /// Waits until these are the members on each of them, with their present directories.
     fn until_members(&self, list: &str) {
         until(format!("the members are {list}"), || {
-            ids(list)
-                .filter(|id| self.nodes.running.contains_key(id))
-                .all(|id| {
-                    let status = self.status(id);
-                    let is_settled = status.change.is_none() && status.is_member;
-                    is_settled
-                        && status.members.list == self.list(list)
-                        && status.role != Role::Learner
-                })
+            ids(list).filter(|id| self.has(*id)).all(|id| {
+                let status = self.status(id);
+                let is_settled = status.change.is_none() && status.is_member;
+                is_settled && status.members.list == self.list(list) && status.role != Role::Learner
+            })
         });
     }
 
     fn until_all_have(&self, commands: u64) {
-        for (node, _) in self.nodes.running.values() {
+        for node in &self.nodes {
             assert_eq!(read(node, Consistency::Linearizable), commands);
         }
     }
@@ -204,7 +131,7 @@ impl Site {
     fn change(&self, change: &MemberChange) {
         let mut has_begun = false;
         until("the change is made", || {
-            let leader = self.node(self.leader());
+            let leader = self.leader();
             let members = leader.members();
             let Some(next) = change.next_step(&members.list, has_begun).expect("it fits") else {
                 return !members.changing;
@@ -218,13 +145,9 @@ impl Site {
     }
 }
 
-fn ids(list: &str) -> impl Iterator<Item = u32> {
-    list.split(' ').map(|id| id.parse().expect("an id"))
-}
-
 #[test]
 fn empty_nodes_wait_for_a_listed_node_with_history() {
-    let mut site = Site::new(false);
+    let mut site = Rig::unnamed(false);
     site.start(1, "1");
     commit(site.node(1), b"first");
     site.start_all("2 3", "1 2 3");
@@ -244,11 +167,11 @@ fn empty_nodes_wait_for_a_listed_node_with_history() {
 
 #[test]
 fn two_of_three_found_a_cluster_and_the_third_follows() {
-    let mut site = Site::new(true).with_majority();
+    let mut site = Rig::unnamed(true).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
     // A group that has begun does not wait for its late founder, also with the default.
-    site.tune = |it| it;
+    site.untune();
     site.start_all("1 2", "1 2 3");
     site.until_all_have(1);
     site.start(3, "1 2 3");
@@ -258,9 +181,9 @@ fn two_of_three_found_a_cluster_and_the_third_follows() {
 
 #[test]
 fn a_majority_without_its_volumes_waits_for_the_node_with_the_data() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     site.stop_all();
-    let volumes = [1, 2].map(|id| site.nodes.places.dir.path().join(format!("volume-{id}")));
+    let volumes = [1, 2].map(|id| site.file(&format!("volume-{id}")));
     for (id, volume) in (1..).zip(&volumes) {
         std::fs::create_dir(volume).expect("a new name");
         site.swap(id, volume);
@@ -281,7 +204,7 @@ fn a_majority_without_its_volumes_waits_for_the_node_with_the_data() {
 
 #[test]
 fn a_new_group_waits_for_no_learner() {
-    let mut site = Site::new(false);
+    let mut site = Rig::unnamed(false);
     let mut list = site.list("1 2");
     list[1] = Member::learner(NodeId(2), &list[1].addr);
     site.start_with(1, Node::builder(NodeId(1), site.path(1), list));
@@ -290,7 +213,7 @@ fn a_new_group_waits_for_no_learner() {
 
 #[test]
 fn a_restored_majority_waits_for_all_voters_also_after_a_restart() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let backup = stop_and_back_up(&mut site);
     for id in 1..=3 {
         site.wipe(id);
@@ -308,7 +231,7 @@ fn a_restored_majority_waits_for_all_voters_also_after_a_restart() {
 
 #[test]
 fn a_group_that_was_founded_over_a_member_of_another_stops() {
-    let mut site = Site::new(true).with_majority();
+    let mut site = Rig::unnamed(true).with_majority();
     site.start(1, "1");
     commit(site.node(1), b"first");
     site.stop(1);
@@ -331,11 +254,11 @@ fn a_group_that_was_founded_over_a_member_of_another_stops() {
 #[test]
 fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
     for founders in ["1 3", "1"] {
-        let mut site = Site::new(true);
+        let mut site = Rig::unnamed(true);
         site.start(1, "1");
         commit(site.node(1), b"older");
         site.stop(1);
-        let older = site.nodes.places.dir.path().join("older");
+        let older = site.file("older");
         std::fs::create_dir(&older).expect("a new name");
         site.swap(1, &older);
         site.start_all(founders, founders);
@@ -359,8 +282,8 @@ fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
 }
 
 /// Stops all nodes, and returns the path of a backup of node 1.
-fn stop_and_back_up(site: &mut Site) -> PathBuf {
-    let (backup, mut bytes) = (site.nodes.places.dir.path().join("backup"), Vec::new());
+fn stop_and_back_up(site: &mut Rig) -> PathBuf {
+    let (backup, mut bytes) = (site.file("backup"), Vec::new());
     site.stop_all();
     storage::back_up(&site.path(1).join("group-0"), None, &mut bytes).expect("it is sound");
     std::fs::write(&backup, bytes).expect("written");
@@ -369,7 +292,7 @@ fn stop_and_back_up(site: &mut Site) -> PathBuf {
 
 #[test]
 fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let backup = stop_and_back_up(&mut site);
     site.wipe(1);
     let builder = Node::builder(NodeId(1), site.path(1), site.list("1"));
@@ -386,7 +309,7 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 
 #[test]
 fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
-    let mut site = Site::three(false).with_majority();
+    let mut site = Rig::bootstrapped(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     for id in [1, 2] {
         site.wipe(id);
@@ -409,7 +332,7 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
 
 #[test]
 fn a_restored_group_gets_its_seats_while_a_founder_that_it_has_met_is_away() {
-    let mut site = Site::three(false).with_majority();
+    let mut site = Rig::bootstrapped(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     (1..=3).for_each(|id| site.wipe(id));
     let list = "1 2 3 4 5";
@@ -429,15 +352,15 @@ fn a_restored_group_gets_its_seats_while_a_founder_that_it_has_met_is_away() {
     site.stop(5);
     site.start_all("1 2 3", list);
     commit(site.node(1), b"second");
-    assert_eq!(site.status(site.leader()).open_seats, [NodeId(4)]);
+    assert_eq!(site.status(site.leader_id()).open_seats, [NodeId(4)]);
 }
 
 #[test]
 fn a_change_is_refused_if_the_new_voters_need_an_open_seat() {
-    let mut site = Site::new(false).with_majority();
+    let mut site = Rig::unnamed(false).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
-    let leader = site.leader();
+    let leader = site.leader_id();
     let index = site.status(leader).members.index;
     let list = site.list(&format!("{leader} 3"));
     let refused = site
@@ -453,7 +376,7 @@ fn a_change_is_refused_if_the_new_voters_need_an_open_seat() {
 
 #[test]
 fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
-    let mut site = Site::three(true).with_majority();
+    let mut site = Rig::bootstrapped(true).with_majority();
     let backup = stop_and_back_up(&mut site);
     for id in 1..=3 {
         site.wipe(id);
@@ -469,7 +392,7 @@ fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
     site.until_problem(3, "waits for 1");
     // Two clusters that are begun later, one after the other, show that these two have had the time
     // for an election.
-    (0..2).for_each(|_| drop(Site::three(true)));
+    (0..2).for_each(|_| drop(Rig::bootstrapped(true)));
     assert_eq!(site.node(3).leader(), None);
 
     site.start(1, "1 2 3");
@@ -482,8 +405,8 @@ fn a_restored_member_that_starts_late_and_a_wiped_one_overwrite_nothing() {
 
 #[test]
 fn the_members_follow_a_list_that_running_nodes_get() {
-    let mut site = Site::three(true);
-    let set = |site: &Site, id, list| site.node(id).set_list(&site.list(list)).and_then(answer);
+    let mut site = Rig::bootstrapped(true);
+    let set = |site: &Rig, id, list| site.node(id).set_list(&site.list(list)).and_then(answer);
     let refused = set(&site, 1, "2 3 4").expect_err("it lacks the node");
     assert!(refused.to_string().contains("is not listed"), "{refused}");
     site.start(4, "1 2 3 4");
@@ -493,14 +416,14 @@ fn the_members_follow_a_list_that_running_nodes_get() {
     site.until_members("1 2 3 4");
     site.until_all_have(1);
 
-    let fixed = Site::three(false);
+    let fixed = Rig::bootstrapped(false);
     let refused = set(&fixed, 1, "1 2").expect_err("it follows no list");
     assert!(refused.to_string().contains("follow_list"), "{refused}");
 }
 
 #[test]
 fn a_learner_names_the_reset_when_the_only_voter_has_lost_its_directory() {
-    let mut site = Site::new(true);
+    let mut site = Rig::unnamed(true);
     site.start(1, "1");
     commit(site.node(1), b"first");
     let mut list = site.list("1 2");
@@ -520,7 +443,7 @@ fn a_learner_names_the_reset_when_the_only_voter_has_lost_its_directory() {
 fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
     // On a slow machine an election may take more than one term.
     let mut site = until_some("a term is led twice", || {
-        let mut site = Site::three(false);
+        let mut site = Rig::bootstrapped(false);
         site.stop_all();
         let copy = site.copy(1, "1 2 3");
         site.start(2, "1 2 3");
@@ -542,8 +465,8 @@ fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
 
 #[test]
 fn groups_with_entries_that_share_no_member_only_refuse_each_other() {
-    let mut site = Site::new(false);
-    site.tune = |builder| builder.cluster("one name");
+    let mut site = Rig::unnamed(false);
+    site.tune(|builder| builder.cluster("one name"));
     for (id, commands) in [(1, 1), (2, 2)] {
         site.start(id, &id.to_string());
         (0..commands).for_each(|_| drop(commit(site.node(id), b"own")));
@@ -561,7 +484,7 @@ fn groups_with_entries_that_share_no_member_only_refuse_each_other() {
 
 #[test]
 fn a_survey_names_a_member_that_belongs_to_another_cluster() {
-    let mut site = Site::new(true);
+    let mut site = Rig::unnamed(true);
     site.start(1, "1");
     commit(site.node(1), b"first");
     site.start_all("1 2", "1 2");
@@ -583,7 +506,7 @@ fn a_survey_names_a_member_that_belongs_to_another_cluster() {
 #[test]
 fn a_member_that_starts_alone_with_an_empty_directory_stops() {
     for founders in ["1", "1 2 3"] {
-        let mut site = Site::new(true);
+        let mut site = Rig::unnamed(true);
         site.start_all(founders, founders);
         commit(site.node(1), b"first");
         site.start_all("1 2 3", "1 2 3");
@@ -605,9 +528,9 @@ fn a_member_that_starts_alone_with_an_empty_directory_stops() {
 
 #[test]
 fn a_second_machine_with_a_members_id_displaces_nobody() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     let before = site.status(1).members;
-    let (original, _) = site.nodes.running.remove(&3).expect("it runs");
+    let original = site.take(3);
     site.new_address(3);
     site.start_with(
         3,
@@ -623,10 +546,10 @@ fn a_second_machine_with_a_members_id_displaces_nobody() {
 
 #[test]
 fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
-    let mut site = Site::new(true).with_majority();
+    let mut site = Rig::unnamed(true).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
-    assert_eq!(site.status(site.leader()).open_seats, [NodeId(3)]);
+    assert_eq!(site.status(site.leader_id()).open_seats, [NodeId(3)]);
     site.until_all_have(1);
     site.stop(1);
     site.wipe(2);
@@ -645,7 +568,7 @@ fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
 
 #[test]
 fn the_members_follow_the_list() {
-    let mut site = Site::new(true);
+    let mut site = Rig::unnamed(true);
     site.start(1, "1");
     commit(site.node(1), b"first");
     site.start_all("2 3 1", "1 2 3");
@@ -681,7 +604,7 @@ fn the_members_follow_the_list() {
 
 #[test]
 fn an_unchanged_list_undoes_no_change_of_an_administrator() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     site.change(&MemberChange::Remove(NodeId(3)));
     site.wipe(3);
     site.start_all("3 1 2", "1 2 3");
@@ -699,13 +622,11 @@ fn an_unchanged_list_undoes_no_change_of_an_administrator() {
 
 #[test]
 fn a_line_that_leads_to_another_cluster_changes_no_member_of_either() {
-    let (mut site, other) = (Site::three(true), Site::three(true));
-    let right = site.nodes.addrs.insert(3, other.nodes.addrs[&3].clone());
+    let (mut site, other) = (Rig::bootstrapped(true), Rig::bootstrapped(true));
+    let right = site.addrs.insert(3, other.addr(3));
     site.start_all("1 2", "1 2 3");
-    site.until_problem(1, &format!("node 3 at {}", other.nodes.addrs[&3]));
-    site.nodes
-        .addrs
-        .insert(3, right.expect("it had an address"));
+    site.until_problem(1, &format!("node 3 at {}", other.addrs[&3]));
+    site.addrs.insert(3, right.expect("it had an address"));
     for site in [&site, &other] {
         commit(site.node(1), b"second");
         site.until_all_have(2);
@@ -715,8 +636,8 @@ fn a_line_that_leads_to_another_cluster_changes_no_member_of_either() {
 
 #[test]
 fn an_empty_node_founds_its_group_once_its_list_is_corrected() {
-    let (mut site, other) = (Site::new(true), Site::three(true));
-    let right = site.nodes.addrs.insert(3, other.nodes.addrs[&3].clone());
+    let (mut site, other) = (Rig::unnamed(true), Rig::bootstrapped(true));
+    let right = site.addrs.insert(3, other.addr(3));
     site.start(1, "1 2 3");
     site.until_waits(1);
     assert_ne!(
@@ -724,9 +645,7 @@ fn an_empty_node_founds_its_group_once_its_list_is_corrected() {
         other.status(1).cluster,
         "it has a node 1"
     );
-    site.nodes
-        .addrs
-        .insert(3, right.expect("it had an address"));
+    site.addrs.insert(3, right.expect("it had an address"));
     site.start_all("1 2 3", "1 2 3");
     commit(site.node(1), b"first");
     site.start(1, "1 2 3");
@@ -736,7 +655,7 @@ fn an_empty_node_founds_its_group_once_its_list_is_corrected() {
 
 #[test]
 fn a_list_that_needs_a_lost_majority_names_the_reset() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     site.wipe(2);
     site.wipe(3);
     site.start_all("4 5 1", "1 4 5");
@@ -754,7 +673,7 @@ fn a_list_that_needs_a_lost_majority_names_the_reset() {
 
 #[test]
 fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
-    let mut site = Site::three(true);
+    let mut site = Rig::bootstrapped(true);
     // First as a founder, then as a member that the log names.
     for (commands, id) in [(2, 3), (3, 3), (4, 1)] {
         let before = site.status(2).members.index;
@@ -778,17 +697,17 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
 
 #[test]
 fn a_lost_directory_heals_while_its_group_is_quiescent() {
-    let mut site = Site::new(true);
-    site.tune = |builder| {
+    let mut site = Rig::unnamed(true);
+    site.tune(|builder| {
         // A leader ends quiescence by itself after 40 election timeouts, which is later than the
         // test's deadline.
         let timeout = Duration::from_secs(1);
         builder.election_timeout(timeout).rest_after(timeout)
-    };
+    });
     site.start_all("1 2 3", "1 2 3");
     commit(site.node(1), b"first");
     site.until_all_have(1);
-    let leader = site.leader();
+    let leader = site.leader_id();
     let lost = leader % 3 + 1;
     site.wipe(lost);
     until("the group quiesces", || site.status(leader).resting);
@@ -799,17 +718,17 @@ fn a_lost_directory_heals_while_its_group_is_quiescent() {
 
 #[test]
 fn a_node_rejoins_with_consent_after_the_members_were_changed() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let (node, priority) = (NodeId(1), None);
     site.change(&MemberChange::Prioritize {
         node,
         priority: Some(1),
     });
     site.change(&MemberChange::Prioritize { node, priority });
-    let before = site.status(site.leader()).members.index;
+    let before = site.status(site.leader_id()).members.index;
     site.wipe(3);
     site.new_address(3);
-    site.tune = |builder| builder.rejoin_with_empty_dir(true);
+    site.tune(|builder| builder.rejoin_with_empty_dir(true));
     site.start(3, "1 2 3");
     until("it was replaced", || site.status(3).members.index > before);
     site.until_members("1 2 3");
@@ -818,29 +737,29 @@ fn a_node_rejoins_with_consent_after_the_members_were_changed() {
 
 #[test]
 fn a_move_that_has_succeeded_is_in_the_log() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let logged = site.list("1 2 3");
     site.new_address(3);
     site.start_all("3 1 2", "1 2 3");
     assert_eq!(read(site.node(1), Consistency::Linearizable), 1);
     assert_eq!(site.status(1).members.list, logged);
-    let (node, addr) = (NodeId(3), site.nodes.addrs[&3].clone());
+    let (node, addr) = (NodeId(3), site.addr(3));
     site.change(&MemberChange::Move { node, addr });
     site.until_members("1 2 3");
     site.start_with(
         1,
-        Node::builder(NodeId(1), site.path(1), Vec::new()).addr(&site.nodes.addrs[&1]),
+        Node::builder(NodeId(1), site.path(1), Vec::new()).addr(&site.addrs[&1]),
     );
     assert_eq!(site.status(1).members.list, site.list("1 2 3"));
 }
 
 #[test]
 fn a_leader_counts_a_follower_that_returns_from_an_earlier_copy() {
-    let mut site = Site::new(false);
+    let mut site = Rig::unnamed(false);
     // The leader has to stay.
-    site.tune = |builder| builder.election_timeout(Duration::from_secs(2));
+    site.tune(|builder| builder.election_timeout(Duration::from_secs(2)));
     site.start_all("1 2 3", "1 2 3");
-    let leader = site.leader();
+    let leader = site.leader_id();
     let back = leader % 3 + 1;
     let copy = site.copy(back, "1 2 3");
     let index = commit(site.node(leader), b"first").index;
@@ -860,7 +779,7 @@ fn a_leader_counts_a_follower_that_returns_from_an_earlier_copy() {
 
 #[test]
 fn a_restarted_node_keeps_the_committed_entries_that_a_majority_has_lost() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let copy = site.copy(2, "1 2 3");
     site.stop(3);
     (0..5).for_each(|_| drop(commit(site.node(1), b"lost")));
@@ -871,7 +790,7 @@ fn a_restarted_node_keeps_the_committed_entries_that_a_majority_has_lost() {
     site.start_all("2 3", "1 2 3");
     // They may lead a term of node 1 again, which shows without any commit index. So they go on to
     // a later one.
-    while site.status(site.leader()).term <= term {
+    while site.status(site.leader_id()).term <= term {
         site.start_all("2 3", "1 2 3");
     }
     (0..9).for_each(|_| drop(commit(site.node(2), b"other")));
@@ -886,7 +805,7 @@ fn a_restarted_node_keeps_the_committed_entries_that_a_majority_has_lost() {
 
 #[test]
 fn a_node_stops_whose_committed_entries_a_majority_has_lost() {
-    let mut site = Site::three(false);
+    let mut site = Rig::bootstrapped(false);
     let copy = site.copy(2, "1 2 3");
     site.stop(3);
     (0..5).for_each(|_| drop(commit(site.node(1), b"lost")));
