@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use benches::{Shape, WarmCluster};
 use counter::bench::Counters;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group};
-use ringraft::{Batch, CapturedState, StateMachine};
+use ringraft::{Batch, CapturedState, NodeId, StateMachine};
 use storage::{Disk, Log, Options, Reclaim, SnapshotId, SnapshotMeta, Snapshots};
 
 const COUNTERS: usize = 1_000_000;
@@ -69,10 +69,10 @@ fn commit_beside(c: &mut Criterion) {
 fn what_a_snapshot_costs(c: &mut Criterion) {
     let parent = std::env::var_os("BENCH_DATA").map_or_else(std::env::temp_dir, PathBuf::from);
     let dir = tempfile::tempdir_in(parent).expect("a temporary directory");
-    let opened = Log::open(Disk::new(dir.path()), Options::default(), 1, 0, 1);
+    let opened = Log::open(Disk::new(dir.path()), Options::default(), 1, 0, NodeId(1));
     let (log, _) = opened.expect("a new log");
     let snapshots = log.snapshots();
-    let members = vec![storage::Member::voter(1, "n1:7100")];
+    let members = vec![storage::Member::voter(NodeId(1), "n1:7100")];
     let mut meta = SnapshotMeta {
         term: 1,
         membership: storage::Membership::new(1, 0, members).expect("valid"),
