@@ -55,6 +55,24 @@ impl Counter {
         });
         Ok(())
     }
+
+    /// Makes every kind of change of version 2 of the commands.
+    fn write_scripts(&mut self, round: u32) -> Outcome<()> {
+        let key = |at| format!("key-{round}-{at}");
+        until("the version with scripts is effective", || {
+            self.ask("SCRIPT LOAD return(7)").is_ok()
+        });
+        let script =
+            format!("return(redis.call('set',KEYS[1],redis.call('get',KEYS[2])+1,'exat',{FAR}))");
+        self.ask(&format!("EVAL {script} 2 {} {}", key(30), key(31)))?;
+        self.ask(&format!("MSET {} 1 {} 2", key(32), key(33)))?;
+        self.ask(&format!("GETDEL {}", key(34)))?;
+        self.ask(&format!("UNLINK {} {}", key(35), key(36)))?;
+        self.ask(&format!("MSETNX {} 3 {} 4", key(34), key(35)))?;
+        self.ask(&format!("GETEX {} EXAT {FAR}", key(37)))?;
+        self.ask(&format!("RENAME {} {}", key(37), key(38)))
+            .map(drop)
+    }
 }
 
 impl Server for Counter {
@@ -106,29 +124,13 @@ impl Server for Counter {
         }
         together.exec(&mut self.0)?;
         self.write_lifetimes(round)?;
+        self.write_scripts(round)?;
         let opened = self.ask("SESSION OPEN")?;
         let id = opened.as_sequence().map_or(&opened, |fields| &fields[0]);
         let id: i64 = redis::from_redis_value(id.clone())?;
         self.ask(&format!("SET session-{round} {id}"))?;
         self.ask(&format!("SESSION {id} 1 INCRBY sum 1000"))?;
         self.ask("INCR sum").map(drop)
-    }
-
-    fn check_new_changes(&mut self, are_all_upgraded: bool) -> Outcome<()> {
-        let script = "return(redis.call('set',KEYS[1],7))";
-        let eval = format!("EVAL {script} 1 by-script");
-        for command in [&eval, "MSET by-mset 7", "SCRIPT LOAD return(7)"] {
-            match self.ask(command) {
-                Ok(_) => assert!(are_all_upgraded, "{command} was applied beside an old node"),
-                Err(error) if !are_all_upgraded && error.to_string().contains("not applied") => {}
-                Err(error) => return Err(error),
-            }
-        }
-        for key in ["by-script", "by-mset"] {
-            let value = self.number(&format!("GET {key}"))?;
-            assert_eq!(value, are_all_upgraded.then_some(7), "{key}");
-        }
-        Ok(())
     }
 
     fn end_sessions(state: &mut Value) {
@@ -161,7 +163,7 @@ impl Server for Counter {
             }
             state.insert(key, json!(value));
         }
-        // The script of `check_new_changes`.
+        // The script that `write_scripts` loads.
         if let Ok(value) = self.number("EVALSHA bc70ae583496ef68242126e5f723b4224435af02 0") {
             state.insert("loaded script".into(), json!(value));
         }

@@ -14,5 +14,6 @@ mod release;
 mod roster;
 mod sqlite;
 mod stored;
+mod typed;
 mod upgrade;
 mod zookeeper;

@@ -62,7 +62,17 @@ POST ns/instance?serviceName=drained#&ip=127.0.0.1&port=4&metadata=preserved.hea
 POST ns/instance?serviceName=orders#&clusterName=c&ip=127.0.0.1&port=5&ephemeral=false
 DELETE ns/instance?serviceName=orders#&ip=127.0.0.1&port=5&ephemeral=false"#;
 
-/// The requests that show them.
+/// Three lines for each edit: the request that reads the item, the place of the item's fingerprint
+/// in the answer, and the change.
+const CHECKED_EDITS: &str = "
+GET cs/configs?dataId=shop#.yaml&group=g&show=all
+/fingerprint
+POST cs/configs?dataId=shop#.yaml&group=g&content=checked:+#&type=yaml&desc=edited
+GET ns/catalog/service?serviceName=orders#
+/service/fingerprint
+PUT ns/service?serviceName=orders#&protectThreshold=0.4&metadata=checked%3D#";
+
+/// The requests that show all these changes.
 const READS: &str = "
 GET console/namespaces
 GET cs/configs?search=accurate&dataId=&group=&pageNo=1&pageSize=100
@@ -157,6 +167,21 @@ impl Nacos {
         }
     }
 
+    /// The console's edits, whose commands have the fingerprint of the item that they replace.
+    fn write_checked(&self, round: u32) -> Outcome<()> {
+        for edit in requests(CHECKED_EDITS, round).collect::<Vec<_>>().chunks(3) {
+            let [read, place, change] = edit else {
+                return Err(format!("an edit has three lines: {edit:?}").into());
+            };
+            let (_, item) = self.send(&format!("{read} request-source:console"))?;
+            let item: Value = serde_json::from_str(&item)?;
+            let seen = item.pointer(place).and_then(Value::as_str);
+            let seen = seen.ok_or_else(|| format!("{read}: no fingerprint in {item}"))?;
+            self.change(&format!("{change}&seen={seen} request-source:console"))?;
+        }
+        Ok(())
+    }
+
     fn write_by_grpc(&mut self, round: u32) -> Outcome<()> {
         let change = |grpc: &Grpc, line: &str| -> Outcome<()> {
             let answer = grpc.call(line)?;
@@ -245,6 +270,7 @@ impl Server for Nacos {
             self.change("POST auth/users/admin?password=secret")?;
         }
         requests(CHANGES, round).try_for_each(|line| self.change(&line))?;
+        self.write_checked(round)?;
         self.write_by_grpc(round)
     }
 

@@ -29,9 +29,11 @@ use crate::release::{Release, claim_ports};
 const PORTS: u16 = 11_400;
 const MAX_HOLD_BYTES: u64 = 1 << 20;
 
-// Places in a frame, in a hello, and in a frame with one answer (`docs/wire_format.md`).
+// Places in a frame, in a hello, in a status, and in a frame with one answer
+// (`docs/wire_format.md`).
 const CHECKSUM: Range<usize> = 0..4;
 const NEWEST_VERSION: Range<usize> = 24..26;
+const UID: Range<usize> = 45..53;
 const VALUE: Range<usize> = 22..30;
 const REPLY_LENGTH: Range<usize> = 30..34;
 
@@ -126,6 +128,7 @@ fn record() {
             session,
             acked_below: 3,
         });
+        recorder.call(Call::EXPIRY);
         recorder.call(Call::Close { session });
         recorder.command(session, 5, "after the end", Outcome::Expired);
         recorder.claim(claimed);
@@ -147,7 +150,7 @@ impl Recorder<'_> {
         self.send("hello", &port::hello());
         let answer = masked(&receive(self.socket), &[CHECKSUM, NEWEST_VERSION]);
         self.lines.push(format!("< {answer}"));
-        self.lines.push(format!("< {}", hex(&receive(self.socket))));
+        self.exact_answer(wire::STATUS);
         self.ping(wire::STATUS);
     }
 
@@ -192,11 +195,17 @@ impl Recorder<'_> {
         self.send(&format!("close stream {stream}"), &frame);
     }
 
-    /// Records a frame of which a release promises every byte.
+    /// Records a frame of which a release promises every byte, except for the uid in a status: only
+    /// a host has a uid, and the frames are replayed on a node and on a host.
     fn exact_answer(&mut self, kind: u8) {
         let frame = receive_kind(self.socket, kind);
         assert_eq!(frame[KIND], kind);
-        self.lines.push(format!("< {}", hex(&frame)));
+        let pattern = if kind == wire::STATUS {
+            masked(&frame, &[CHECKSUM, UID])
+        } else {
+            hex(&frame)
+        };
+        self.lines.push(format!("< {pattern}"));
     }
 
     /// Gives a key to a session that has none, uses the session, and closes it.

@@ -178,6 +178,7 @@ impl Case {
             .addr(self.member(id).addr)
             .cluster(&self.cluster)
             .follow_list(self.follows_list)
+            .found_with_all(self.founders.iter().all(|id| self.nodes.contains(id)))
     }
 
     fn start_host(&self, dir: &Path, id: u32) -> Host {
