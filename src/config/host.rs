@@ -50,7 +50,7 @@ pub enum Threads {
     #[doc(alias("affinity", "cpu_affinity", "pin"))]
     PerStage {
         /// Cores to pin the threads to, in that order, starting over when there are fewer cores
-        /// than threads. Empty: not pinned.
+        /// than threads. Empty: not pinned. Only Linux pins threads.
         cores: Vec<usize>,
     },
 }

@@ -2,14 +2,11 @@
 
 use crate::util::panic;
 
-/// The size of the system's set of cores. `core_affinity` panics beyond it.
-const MAX_CORES: usize = 1024;
-
 /// Pins the calling thread, but not the helpers that the thread starts. Warns if the system refuses
 /// the core. `uses_io_uring`: the thread may submit requests to io_uring.
 pub(crate) fn pin_to_core(id: usize, uses_io_uring: bool) {
     storage::keep_cores_for_helpers(id, uses_io_uring);
-    if id >= MAX_CORES || !core_affinity::set_for_current(core_affinity::CoreId { id }) {
+    if !set_affinity(id) {
         panic::log(|| {
             tracing::warn!(
                 thread = std::thread::current().name(),
@@ -18,4 +15,23 @@ pub(crate) fn pin_to_core(id: usize, uses_io_uring: bool) {
             )
         });
     }
+}
+
+/// Returns whether the system has accepted the core.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+fn set_affinity(core: usize) -> bool {
+    use rustix::thread::{CpuSet, sched_setaffinity};
+
+    if CpuSet::MAX_CPU <= core {
+        return false;
+    }
+    let mut cores = CpuSet::new();
+    cores.set(core);
+    sched_setaffinity(None, &cores).is_ok()
+}
+
+/// Only Linux pins threads.
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+fn set_affinity(_core: usize) -> bool {
+    false
 }

@@ -2,6 +2,7 @@
 //! meaning.
 
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 
 use common::quota::Exceeded;
 
@@ -194,7 +195,7 @@ pub fn write_answer(answer: Answer<'_>, out: &mut Vec<u8>, resp3: bool) {
         Answer::Names(keys) => write_keys(keys, &mut reply),
         Answer::Page { cursor, keys } => {
             reply.array(2);
-            reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
+            reply.bulk(cursor.format_into(&mut NumBuffer::new()).as_bytes());
             write_keys(keys, &mut reply);
         }
         Answer::Verbatim(bytes) => reply.out.extend_from_slice(bytes),

@@ -4,7 +4,7 @@
 //! Requests arrive as arrays of bulk strings or as inline commands, split at any point. After an
 //! invalid request the connection closes, as in Redis.
 
-use std::fmt;
+use std::fmt::{self, NumBuffer};
 use std::ops::Range;
 
 /// Maximum number of arguments per request.
@@ -252,7 +252,7 @@ impl Writer<'_> {
     fn prefixed(&mut self, prefix: u8, value: i64) {
         self.out.push(prefix);
         self.out
-            .extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
+            .extend_from_slice(value.format_into(&mut NumBuffer::new()).as_bytes());
         self.out.extend_from_slice(b"\r\n");
     }
 
@@ -305,7 +305,7 @@ impl Writer<'_> {
     /// A counter's value, as a string like in Redis.
     pub fn value(&mut self, value: Option<i64>) {
         match value {
-            Some(value) => self.bulk(itoa::Buffer::new().format(value).as_bytes()),
+            Some(value) => self.bulk(value.format_into(&mut NumBuffer::new()).as_bytes()),
             None => self.null(),
         }
     }

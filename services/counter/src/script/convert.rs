@@ -2,6 +2,7 @@
 //! a script's result to the client's reply.
 
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 
 use mlua::{Lua, Table, Value};
 
@@ -37,7 +38,7 @@ pub fn push_argument(value: &Value, out: &mut Vec<u8>) -> bool {
     match value {
         Value::String(text) => out.extend_from_slice(&text.as_bytes()),
         Value::Integer(number) if number.unsigned_abs() < 1 << 53 => {
-            out.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes());
+            out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
         }
         Value::Integer(number) => out.extend_from_slice(format_number(*number as f64).as_bytes()),
         Value::Number(number) => out.extend_from_slice(format_number(*number).as_bytes()),
@@ -58,7 +59,7 @@ pub fn to_lua(
     answer: Answer<'_>,
     resp3: bool,
 ) -> mlua::Result<Result<Value, Cow<'static, str>>> {
-    let digits = |number: i128| lua.create_string(itoa::Buffer::new().format(number));
+    let digits = |number: i128| lua.create_string(number.format_into(&mut NumBuffer::new()));
     let value = |value: Option<i64>| match value {
         Some(value) => digits(value.into()).map(Value::String),
         None if resp3 => Ok(Value::Nil),
