@@ -18,6 +18,8 @@ ROOT = Path(__file__).resolve().parents[1]
 FOLDER = ROOT / "target/gate"
 # Has a file for each step that a run has chosen, and that has not passed since.
 OPEN = FOLDER / "open"
+# Has a line for each step that has ended, of all runs in this clone.
+TIMES = FOLDER / "times.tsv"
 # A test, a client or a step that cannot run here prints such a line (tests/support/src/skip.rs).
 SKIPPED = re.compile(r"^(?:test .* \.\.\. )?(.*skipped: .*)$", re.MULTILINE)
 
@@ -33,6 +35,14 @@ class Job:
 
 def log_of(step: Step) -> Path:
     return FOLDER / f"{step.name}.log"
+
+
+def keep_time(job: Job) -> None:
+    result = "passed" if job.process.returncode == 0 else "failed"
+    with TIMES.open("a") as file:
+        if file.tell() == 0:
+            print("ended", "step", "result", "seconds", "CPU seconds", sep="\t", file=file)
+        print(time.strftime("%FT%T%z"), job.step.name, result, f"{job.seconds:.0f}", f"{job.cpu_seconds:.0f}", sep="\t", file=file)
 
 
 def set_priority(lane: str) -> None:
@@ -96,6 +106,7 @@ class Run:
         job.seconds = time.monotonic() - job.begun
         job.cpu_seconds = usage.ru_utime + usage.ru_stime
         self.ended.append(job)
+        keep_time(job)
         if status != 0:
             print(f"\n== {job.step.name} has failed; no further step begins", flush=True)
             self.failed.append(job.step)
@@ -138,12 +149,13 @@ def changed_paths(commit: str) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog=".ci/run", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="STEP", help="run this step, after the builds that it needs")
+    parser.add_argument("--job", choices=plan.JOBS, help="run the steps of this job of the hosted workflow")
     parser.add_argument("--resume", action="store_true", help="run the steps that earlier runs have failed in or not reached")
     parser.add_argument("--since", metavar="COMMIT", help="run the steps for the paths that differ from this commit")
     parser.add_argument("--list", action="store_true", help="print all steps, or the chosen ones, and run nothing")
     args = parser.parse_intermixed_args()
 
-    names: list[str] = list(args.names)
+    names: list[str] = [*args.names, *plan.JOBS.get(args.job, [])]
     for name in names:
         if name not in plan.ALL:
             parser.error(f"there is no step `{name}`; --list shows them")
@@ -156,7 +168,7 @@ def main() -> int:
             names += [name for path in changed_paths(args.since) for name in plan.names_for(path)]
         except subprocess.CalledProcessError:
             parser.error(f"--since takes a commit of this repository, and `{args.since}` is none")
-    is_whole = not args.names and not args.resume and args.since is None
+    is_whole = not names and not args.resume and args.since is None
     steps = plan.complete(plan.ALL if is_whole else names)
     if not steps:
         print("== no step has to run")

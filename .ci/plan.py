@@ -1,10 +1,11 @@
 """The steps of the gate, their order, and the paths that call for each. `.ci/step` has their commands.
 
-To add a step, write a function `step_NAME` into `.ci/step`, and its place and paths into this file;
-list it in `LOCKING` if it builds. Steps in other lanes run concurrently, and print their output at
-the end. A step with a time limit needs full priority (`NICE`), since other lanes may get no CPU
-time for minutes. To build nothing twice, give every command of Cargo `--workspace`, and select with
-`--test NAME` or `--features PACKAGE/FEATURE`: `--package` gives the dependencies other features.
+To add a step, write a function `step_NAME` into `.ci/step`, and its place, job and paths into this
+file; list it in `LOCKING` if it builds. Steps in other lanes run concurrently, and print their
+output at the end. A step with a time limit needs full priority (`NICE`), since other lanes may get
+no CPU time for minutes. To build nothing twice, give every command of Cargo `--workspace`, and
+select with `--test NAME` or `--features PACKAGE/FEATURE`: `--package` gives the dependencies other
+features.
 """
 
 from collections.abc import Iterable
@@ -79,6 +80,16 @@ STEPS = [
 ]
 
 ALL = [step.name for step in STEPS]
+# The jobs of the hosted workflow, which run side by side. Together they have every step.
+JOBS = {
+    "build": ["build", "build-chaos"],
+    "lints": ["format", "scripts", "workflow", "runners", "alerts", "dependencies", "packages", "clippy", "rustdoc"],
+    "readme": ["demo", "core-test", "quick-test", "storage-without-io-uring", "loom"],
+    "tests": ["tests", "flush-thread", "flush-thread-counter"],
+    "seeds": ["seeds-clusters", "seeds-operator", "seeds-many-groups", "seeds-capacities"],
+    "processes": ["chaos", "layouts", "clients-redis", "zookeeper-features", "clients-zookeeper", "released-client"],
+}
+
 MANUAL = ["packages", "tests-manual"]
 SCRIPTS = ["scripts", "tests-manual"]
 SERVER = [*MANUAL, "format", "scripts", "clippy", "rustdoc", "layouts"]

@@ -89,6 +89,20 @@ class Runner(unittest.TestCase):
         self.git("mv", "src/lib.rs", "docs/moved.md")
         self.assertCountEqual(self.gate("--since", "HEAD"), WHOLE)
 
+    def test_the_jobs_of_the_workflow_run_every_step(self):
+        workflow = (HERE.parent / ".github/workflows/gate.yml").read_text()
+        jobs = re.findall(r"\w+", " ".join(re.findall(r"^ +job: \[?([\w, ]+)", workflow, re.MULTILINE)))
+        self.assertCountEqual(jobs, plan.JOBS)
+        self.assertEqual({step for job in jobs for step in self.gate("--job", job)}, set(WHOLE))
+        self.assertNotIn("the gate has passed", self.output)
+
+    def test_the_times_of_all_runs_are_kept(self):
+        self.gate("format")
+        self.write("target/break-format")
+        self.gate("format", code=1)
+        rows = [line.split("\t") for line in (self.root / "target/gate/times.tsv").read_text().splitlines()]
+        self.assertEqual([row[1:3] for row in rows], [["step", "result"], ["format", "passed"], ["format", "failed"]])
+
     def test_a_mistake_runs_nothing(self):
         for arguments in (["test"], ["--resume"], ["--since", "nowhere"], ["--since", ""], ["--since", "src"]):
             self.assertEqual(self.gate(*arguments, code=2), [], arguments)
