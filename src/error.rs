@@ -224,8 +224,8 @@ pub enum ChangeError {
     /// caught up: try again after a pause. Likewise, a voter is removed only when a majority of the
     /// remaining ones can commit.
     NotCaughtUp {
-        /// The node, which is no learner, does not answer, or lacks entries; or an absent founder
-        /// without which the new voters have no majority.
+        /// The node, which is no learner, does not answer, or lacks entries; or an absent initial
+        /// member without which the new voters have no majority.
         node: NodeId,
     },
     /// A node that was to join or to vote lacks the version of the commands that is in force

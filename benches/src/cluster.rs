@@ -30,7 +30,7 @@ pub struct Cluster {
     host_options: Options<Host>,
     group_options: Options<Group>,
     /// The number of nodes that start with a list of each other. Later nodes wait to be added.
-    pub founders: usize,
+    pub initial_member_count: usize,
     /// Whether a thread for each node polls its `Driver`.
     pub(crate) driven: bool,
     /// The other processes, if this one runs only one of the nodes.
@@ -96,7 +96,7 @@ impl Cluster {
             slots: ports.into_iter().map(slot).collect(),
             host_options: Box::new(|host| host),
             group_options: Box::new(|group| group),
-            founders: count,
+            initial_member_count: count,
             driven: false,
             peers: None,
         }
@@ -301,7 +301,11 @@ impl Cluster {
 
     fn group(&self, at: usize, group: u32) -> Builder<Group> {
         let member = |other: usize| Member::voter(id(other), self.addr(other));
-        let listed = if at < self.founders { self.founders } else { 0 };
+        let listed = if at < self.initial_member_count {
+            self.initial_member_count
+        } else {
+            0
+        };
         let members = (0..listed).map(member).collect();
         (self.group_options)(self.host(at).group(group, members))
     }

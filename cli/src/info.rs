@@ -74,7 +74,10 @@ fn text(
 ) -> Result<(), CliError> {
     out.line(inspection.path.display())?;
     match inspection.identity.value() {
-        Some(IdentityFile { identity, founding }) => {
+        Some(IdentityFile {
+            identity,
+            initial_membership,
+        }) => {
             out.line(format_args!(
                 "  cluster {:#x}, group {}, node {}, incarnation {:#x}",
                 identity.cluster_id, identity.group_id, identity.node_id, identity.incarnation
@@ -92,7 +95,7 @@ fn text(
             out.line(format_args!(
                 "  state machine of kind {kind}, version {version}{service}"
             ))?;
-            match founding {
+            match initial_membership {
                 Some(members) => out.wrapped(&format!("  founded by {members}"))?,
                 None => out.line("  joined a group that existed")?,
             }
@@ -230,7 +233,7 @@ pub(crate) fn as_json(inspection: &Inspection) -> Value {
             "node": file.identity.node_id.0,
             "incarnation": out::hex(file.identity.incarnation),
             "machine": out::machine(file.identity.machine),
-            "founding": file.founding.as_ref().map(out::membership),
+            "founding": file.initial_membership.as_ref().map(out::membership),
         })),
         "membership": inspection.membership_in_force().map(out::membership),
         "term": vote.map(|vote| vote.term),

@@ -624,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_the_first_hosts_are_founding_is_not_taken_from_others() {
+    fn a_group_that_the_first_hosts_are_bootstrapping_is_not_taken_from_others() {
         assert!(!takes_further_hosts_beside(Status {
             role: Role::Leaderless,
             ..status(7, 0, 0)

@@ -249,9 +249,9 @@ impl Group {
         let mut cluster = Cluster::new(dir, NODES)
             .with_short_log()
             .with_group(move |group| group.election_timeout(timeout));
-        cluster.founders = MEMBERS;
+        cluster.initial_member_count = MEMBERS;
         let mut cluster = cluster.start_all(Count::default)?;
-        cluster.founders = 0;
+        cluster.initial_member_count = 0;
         Ok(Self { cluster })
     }
 

@@ -53,7 +53,8 @@ fn member(text: &str) -> Result<Member, &'static str> {
     Ok(Member::voter(NodeId(id), addr))
 }
 
-/// A group with its options and its state machine, whether it is founded, restarted or moved here.
+/// A group with its options and its state machine, whether it is bootstrapped, restarted or moved
+/// here.
 fn shard(group: Builder<Group>, groups: Option<u32>) -> (Builder<Group>, Sessions<Store>) {
     // The sessions of a client that was killed end after ten minutes.
     let limits = SessionLimits::default().with_expire_after(Duration::from_secs(600));
@@ -71,7 +72,7 @@ pub(crate) fn run(args: HostArgs, groups: Option<u32>) -> Fallible<()> {
         host = host.zone(zone);
     }
     let host = host.start()?;
-    // Only a founder uses the default: at a later start it says nothing about the cluster.
+    // Only an initial member uses the default: at a later start it says nothing about the cluster.
     let groups = groups.or((!args.founders.is_empty()).then_some(DEFAULT_GROUPS));
     // A group closes with its last handle, and a handle keeps the space of a deleted log in use.
     let open = Arc::new(Mutex::new(open_groups(&host, &args.founders, groups)?));
@@ -98,17 +99,22 @@ pub(crate) fn run(args: HostArgs, groups: Option<u32>) -> Fallible<()> {
     Ok(host.shutdown()?)
 }
 
-/// Opens the stored groups, and with `founders` also those that this host has never had.
+/// Opens the stored groups, and with `initial_members` also those that this host has never had.
 fn open_groups(
     host: &Host,
-    founders: &[Member],
+    initial_members: &[Member],
     groups: Option<u32>,
 ) -> Fallible<BTreeMap<u32, Node>> {
     let stored = host.stored_groups()?;
-    let new = (0..groups.unwrap_or(0)).filter(|id| !founders.is_empty() && !stored.contains(id));
+    let new =
+        (0..groups.unwrap_or(0)).filter(|id| !initial_members.is_empty() && !stored.contains(id));
     let ids = Vec::from_iter(stored.iter().copied().chain(new));
     let group = |id: &u32| {
-        let members = if stored.contains(id) { &[] } else { founders };
+        let members = if stored.contains(id) {
+            &[]
+        } else {
+            initial_members
+        };
         shard(host.group(*id, members.to_vec()), groups)
     };
     let mut open = BTreeMap::new();

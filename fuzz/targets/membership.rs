@@ -13,21 +13,21 @@ pub(super) fn check(data: &[u8]) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let founders = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
-    let founders: Vec<Member> = founders.collect();
-    let mut changed = founders.clone();
+    let initial_members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
+    let initial_members: Vec<Member> = initial_members.collect();
+    let mut changed = initial_members.clone();
     changed[0].incarnation = Incarnation(0xA1);
     changed[0].priority = Some(100);
     changed[1].outgoing = true;
     changed[2].voter = false;
     changed[2].learner = true;
-    let mut later = founders.clone();
+    let mut later = initial_members.clone();
     later[1].later = vec![7];
     let mut joint = Membership::new(HistoryId(0xF0), 17, changed).expect("valid");
     joint.joint = true;
     joint.forced = true;
-    let founded = Membership::new(HistoryId(0xF0), 0, founders).expect("valid");
+    let initial = Membership::new(HistoryId(0xF0), 0, initial_members).expect("valid");
     let later = Membership::new(HistoryId(0xF0), 18, later).expect("valid");
-    let all = [Membership::default(), founded, joint, later];
+    let all = [Membership::default(), initial, joint, later];
     all.iter().map(Membership::encode).collect()
 }

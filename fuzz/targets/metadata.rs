@@ -20,7 +20,7 @@ fn open(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
     options.segment_bytes = 12 << 10;
     options.max_record_bytes = 4 << 10;
     let members = vec![Member::voter(NodeId(2), "")];
-    options.founding = Some(Membership::new(HistoryId(1), 0, members).expect("valid"));
+    options.initial_membership = Some(Membership::new(HistoryId(1), 0, members).expect("valid"));
     Log::open(memory.clone(), options, 0xC1, 5, NodeId(2))
 }
 

@@ -42,7 +42,7 @@ fn open(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
     options.segment_bytes = 12 << 10;
     options.max_record_bytes = 4 << 10;
     options.snapshot_chunk_bytes = 256;
-    options.founding = Some(alone());
+    options.initial_membership = Some(alone());
     Log::open(memory.clone(), options, CLUSTER, 5, NodeId(2))
 }
 

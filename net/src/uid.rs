@@ -58,8 +58,9 @@ impl ClusterUid {
         self.anchor() == other.anchor() && !self.is_same(other)
     }
 
-    /// Whether two hosts refuse each other's connections. A host that has founded its groups anew,
-    /// on an empty volume, has no stored uid: it has to meet the others in order to exclude itself.
+    /// Whether two hosts refuse each other's connections. A host that has bootstrapped its groups
+    /// anew, on an empty volume, has no stored uid: it has to meet the others in order to exclude
+    /// itself.
     pub(crate) fn refuses(self, other: Self) -> bool {
         self.is_stored() && other.is_stored() && self.conflicts(other)
     }

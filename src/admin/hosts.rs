@@ -173,11 +173,11 @@ impl Survey {
     /// Returns the nodes of each history of this group. A group has more than one history if its
     /// members were reset on one node while the old members went on.
     pub fn foundings(&self, group: u32) -> BTreeMap<&str, Vec<u32>> {
-        let mut foundings = BTreeMap::<&str, Vec<u32>>::new();
+        let mut histories = BTreeMap::<&str, Vec<u32>>::new();
         for (node, report) in self.group(group).filter(|(_, report)| report.has_joined()) {
-            foundings.entry(&report.founding).or_default().push(node);
+            histories.entry(&report.founding).or_default().push(node);
         }
-        foundings
+        histories
     }
 
     /// The groups that any host has open.

@@ -26,7 +26,7 @@ pub struct Restorer {
 impl Restorer {
     /// Opens or creates the directory of `config.host`.
     pub(crate) fn open(config: &Config) -> Result<Self, StartError> {
-        backup::check_founders(config)?;
+        backup::check_initial_members(config)?;
         let host = config.host.clone().checked()?;
         config.group.check(host.id)?;
         let identity = host.identity(config.unnamed_cluster_id());
@@ -75,9 +75,12 @@ impl Restorer {
 /// Whether a group's directory was created from `backup` for `new`, and has not run since: it has
 /// the same history, has cast no vote, and its log ends where a restore leaves it.
 fn is_as_restored(found: &Inspection, backup: &Backup, new: &NewGroup) -> bool {
-    let founding = found.identity.value().and_then(|it| it.founding.as_ref());
+    let initial_membership = found
+        .identity
+        .value()
+        .and_then(|it| it.initial_membership.as_ref());
     let end = backup.last.index + u64::from(new.ends_sessions);
-    founding == Some(&new.founding)
+    initial_membership == Some(&new.initial_membership)
         && found.vote().is_some_and(|it| it.voted_for.is_none())
         && matches!(found.alone, Outcome::Opens { last, .. } if last == end)
 }

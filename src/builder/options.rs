@@ -181,11 +181,11 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Lets a new group, empty or restored, begin only when all its voters have connected. So nodes
-    /// that start without their volumes never serve an empty state while a node with the data is
-    /// down. Once it has begun, a group needs only a majority.
-    /// [`Status::list_problem`](crate::status::Status::list_problem) names the missing voters.
-    /// Default: true.
+    /// Lets a new group, empty or restored, bootstrap only when all its voters have connected. (To
+    /// *found* a group is to bootstrap it.) So nodes that start without their volumes never serve
+    /// an empty state while a node with the data is down. Once it has begun, a group needs only a
+    /// majority. [`Status::list_problem`](crate::status::Status::list_problem) names the missing
+    /// voters. Default: true.
     ///
     /// With false on all of its nodes, a majority bootstraps the group. Pass that only for a start
     /// at which you know that the group is new, as when you create it while a host is down.

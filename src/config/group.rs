@@ -424,14 +424,14 @@ impl GroupConfig {
     }
 
     /// The members as a new directory records them. The configuration has to be checked.
-    pub(crate) fn founding_membership(&self) -> Membership {
+    pub(crate) fn initial_membership(&self) -> Membership {
         self.membership().expect("the members were checked")
     }
 
-    /// The founding membership of a group that begins with a backup. `digest` identifies the
+    /// The initial membership of a group that begins with a backup. `digest` identifies the
     /// backup: members with another one, or none, are refused.
     pub(crate) fn membership_from_backup(&self, digest: u64) -> Membership {
-        let mut membership = self.founding_membership();
+        let mut membership = self.initial_membership();
         let text = format!("{:x} from {digest:x}", membership.history);
         membership.history = HistoryId(hash(&text).max(1));
         membership
@@ -518,21 +518,22 @@ fn initial_history(roles: impl Iterator<Item = (NodeId, bool)>) -> HistoryId {
     HistoryId(hash(&lines.join(",")))
 }
 
-/// The history id that the first leader has drawn for these members, if they are as founded.
+/// The history id that the first leader has drawn for these members, if they are the initial ones.
 pub(crate) fn drawn_history(members: &Membership) -> Option<HistoryId> {
-    let founders = initial_history(members.members().iter().map(|one| (one.id, one.voter)));
-    let is_drawn = founders != members.history && founders.has_same_list(members.history);
+    let initial = initial_history(members.members().iter().map(|one| (one.id, one.voter)));
+    let is_drawn = initial != members.history && initial.has_same_list(members.history);
     is_drawn.then_some(members.history)
 }
 
 /// Whether the members are those with which their group began, and it began with a backup.
 pub(crate) fn is_restored(members: &Membership) -> bool {
-    let is_as_founded = members.index == 0 || members.author() == Some(Author::Founders);
+    let has_initial_members =
+        members.index == 0 || members.author() == Some(Author::InitialMembers);
     // Releases up to f7023cfe left the roles out.
     let has_list = |has_roles: bool| {
         let roles = members.members().iter();
         let history = initial_history(roles.map(|one| (one.id, one.voter || !has_roles)));
         history.has_same_list(members.history)
     };
-    is_as_founded && !members.members().is_empty() && !has_list(true) && !has_list(false)
+    has_initial_members && !members.members().is_empty() && !has_list(true) && !has_list(false)
 }

@@ -286,8 +286,8 @@ mod tests {
     }
 
     #[test]
-    fn the_founding_list_has_a_number_that_does_not_depend_on_its_order() {
-        let history = |config: &Config| config.group.founding_membership().history;
+    fn the_initial_list_has_a_number_that_does_not_depend_on_its_order() {
+        let history = |config: &Config| config.group.initial_membership().history;
         let mut turned = three();
         turned.group.members.reverse();
         assert_eq!(history(&three()), history(&turned));

@@ -227,11 +227,11 @@ pub(crate) fn members_of(membership: &Membership) -> Members {
     }
 }
 
-/// [`Members::index`]: entries that only name the founders' directories change nothing that callers
-/// see.
+/// [`Members::index`]: entries that only name the initial members' directories change nothing that
+/// callers see.
 pub(crate) fn public_index(membership: &Membership) -> u64 {
     match membership.author() {
-        Some(storage::Author::Founders) => 0,
+        Some(storage::Author::InitialMembers) => 0,
         _ => membership.index,
     }
 }

@@ -41,7 +41,7 @@ impl Trio {
                 max_inflight_messages: 256,
                 max_inflight_bytes: 8 << 20,
                 disk_stall_us: u64::MAX,
-                founds_with_all: false,
+                bootstraps_with_all: false,
                 lease_us: None,
                 quiesce_after_us: u64::MAX,
             };

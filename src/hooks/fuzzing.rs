@@ -277,7 +277,7 @@ impl Lone {
             max_inflight_messages: 3,
             max_inflight_bytes: 900,
             disk_stall_us: 5000,
-            founds_with_all: false,
+            bootstraps_with_all: false,
             lease_us: Some(900),
             quiesce_after_us: 300,
         };

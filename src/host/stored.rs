@@ -152,9 +152,9 @@ impl Inner {
         let generation = group
             .generation
             .unwrap_or(directory.generation(group.id)?.number);
-        let founds = !group.members.is_empty() && !group.rejoin_with_empty_dir;
+        let bootstraps = !group.members.is_empty() && !group.rejoin_with_empty_dir;
         let group = group.id;
-        if founds && self.roster.with(|it| it.is_deleted(group, generation)) {
+        if bootstraps && self.roster.with(|it| it.is_deleted(group, generation)) {
             return Err(StartError::GroupDeleted { group, generation });
         }
         Ok(())
@@ -170,7 +170,7 @@ impl Inner {
     ) -> Result<Index, StartError> {
         let host = self.config.clone();
         let mut config = Config { host, group };
-        backup::check_founders(&config)?;
+        backup::check_initial_members(&config)?;
         config.check_group()?;
         let _reserved = self.reserve(config.group.id, SHUTDOWN_WAITS)?;
         config.host.data_dir = backup.into(); // An error names the file.

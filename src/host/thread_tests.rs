@@ -126,7 +126,7 @@ fn the_network_stage_is_woken_only_for_a_message_that_it_can_send() {
     pair.write(COMMANDS);
     for (before, after) in before.into_iter().zip(counts()) {
         let (wake_ups, messages) = (after.0 - before.0, after.1 - before.1);
-        // Rarer news, such as the end of the founding, wakes it too.
+        // Rarer news, such as the end of the bootstrap, wakes it too.
         assert!(
             (1..=messages + COMMANDS / 5).contains(&wake_ups),
             "{wake_ups} wake-ups for {messages} messages"

@@ -40,7 +40,7 @@ pub(crate) fn replaced(peer: &str, follows: bool) -> String {
 }
 
 /// For an excluded node: its group and the group of `peer` both claim one member.
-pub(crate) fn founded_over(peer: &str) -> String {
+pub(crate) fn bootstrapped_over(peer: &str) -> String {
     format!(
         "this node has stopped, with its data intact: its group shares a seat with that of {peer}. If a volume is not mounted, save this \
          directory and mount it. To keep this group, stop both, and run `ringraft repair --resume` here. Otherwise move this directory aside. See {TWO_GROUPS}"
@@ -119,7 +119,7 @@ pub(crate) fn restore_waits(ids: &str) -> String {
 }
 
 /// A bootstrap cannot begin until the voters `ids` have connected.
-pub(crate) fn founding_waits(ids: &str) -> String {
+pub(crate) fn bootstrap_waits(ids: &str) -> String {
     format!(
         "a new group needs all its voters once, and waits for {ids}. If this node's volume is not mounted, mount it. Otherwise start \
          these with the same list. To begin without them, give the others RINGRAFT_FOUND_WITH_ALL=false (found_with_all). See \
@@ -218,13 +218,13 @@ mod tests {
         let refusal = crate::wire::presence::GroupRefusal::Incarnation { ours, theirs };
         let mut texts = vec![
             replaced(peer, false),
-            founded_over(peer),
+            bootstrapped_over(peer),
             reset_elsewhere(peer),
             diverged(peer, 1 << 40),
             other_directory(&refusal, false),
             new_directory(&refusal),
             restore_waits("4, 5"),
-            founding_waits("4, 5"),
+            bootstrap_waits("4, 5"),
             other_history(HistoryId(number), HistoryId(number)),
             other_address(NodeId(12)),
             waiting_to_join(),

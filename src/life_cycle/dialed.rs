@@ -1,6 +1,6 @@
 //! The addresses that a node dials: those of its members, and those of its start list. A listed
 //! address takes precedence over the log's, since the node may have moved. A listed node that is no
-//! member may be about to found a group, and has to hear of this one.
+//! member may be about to bootstrap a group, and has to hear of this one.
 //!
 //! A line of the list stops counting when the log says something new about its node. A node that
 //! replays the history from before it joined sees old addresses being added, so only a member takes
@@ -77,7 +77,7 @@ impl Dialed {
     pub(crate) fn dialed_nodes(&self) -> Vec<DialedNode> {
         let members = self.members.members().iter().map(|member| {
             let relation = match seat_of(&self.members, member.id) {
-                Seat::None | Seat::Founder => Relation::Member,
+                Seat::None | Seat::InitialMember => Relation::Member,
                 Seat::Open => Relation::OpenSeat,
                 Seat::Held(_) => Relation::Seat,
             };
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_gives_up_founding_still_dials_its_list() {
+    fn a_node_that_gives_up_bootstrapping_still_dials_its_list() {
         let mut dialed = Dialed::new(members("1=a 2=b"), &members("1=a 2=b"));
         dialed.follow(members(""), NodeId(1));
         assert_eq!(dials(&dialed), "1=a 2=b");

@@ -73,7 +73,7 @@ impl Own {
         Self {
             id: recovered.identity.node_id,
             incarnation: recovered.identity.incarnation,
-            has_joined: recovered.founding.is_none(),
+            has_joined: recovered.initial_membership.is_none(),
         }
     }
 
@@ -103,7 +103,7 @@ pub(crate) fn seat_of(members: &Membership, id: NodeId) -> Seat {
         Some(member) if member.incarnation.is_some() => Seat::Held(member.incarnation),
         Some(member) if member.voter || member.outgoing => match members.author() {
             Some(_) => Seat::Open,
-            None => Seat::Founder,
+            None => Seat::InitialMember,
         },
         _ => Seat::None,
     }

@@ -130,7 +130,7 @@ impl Group<'_> {
         };
         let is_lost = match seat_of(self.members, member.id) {
             Seat::Held(holder) => holder != theirs.incarnation,
-            Seat::Founder => !(self.is_up)(member.id),
+            Seat::InitialMember => !(self.is_up)(member.id),
             Seat::None | Seat::Open => false,
         };
         is_lost && [HistoryId::NONE, self.history].contains(&theirs.history.id)
@@ -152,9 +152,9 @@ impl Group<'_> {
                 dialed_nodes.any(|node| node.address == theirs.own_address)
             });
         // An initial member may lose its directory before any leader has named that directory.
-        let is_founder =
-            member.is_returning_voter() || seat_of(self.members, member.id) == Seat::Founder;
-        let is_unnamed = is_founder && member.incarnation.is_none() && theirs.has_joined;
+        let is_initial_member =
+            member.is_returning_voter() || seat_of(self.members, member.id) == Seat::InitialMember;
+        let is_unnamed = is_initial_member && member.incarnation.is_none() && theirs.has_joined;
         let is_new = is_unnamed || self.has_lost_directory(member);
         (theirs.replaces && is_in_place && is_new).then_some(theirs)
     }
@@ -623,7 +623,10 @@ mod tests {
         assert_eq!(steps_of(Author::Lists, five, &unchanged), [""; 0]);
         // The first leader had a wrong address.
         let corrected = [1, 2, 3].map(|id| node(id, three, id == 1));
-        assert_eq!(steps_of(Author::Founders, "1 2@x 3", &corrected), [three]);
+        assert_eq!(
+            steps_of(Author::InitialMembers, "1 2@x 3", &corrected),
+            [three]
+        );
     }
 
     #[test]

@@ -94,7 +94,7 @@ pub(crate) enum Seat {
     /// The node is no member, or is a learner whose directory the log does not name.
     None,
     /// The node is an initial voter, and the log has no voter records yet.
-    Founder,
+    InitialMember,
     /// The node is an initial voter, and was absent when the voter records were written.
     Open,
     /// The directory with this incarnation holds the record.
@@ -110,7 +110,7 @@ impl Seat {
     pub(crate) fn is_of(self, incarnation: Incarnation, has_joined: bool) -> bool {
         match self {
             Self::None => true,
-            Self::Founder => !has_joined,
+            Self::InitialMember => !has_joined,
             Self::Open => false,
             Self::Held(holder) => holder == incarnation,
         }
@@ -229,8 +229,10 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
         ),
         // In a restored group, a voter without the backup may vote for a restored node
         // (`is_empty_voter`). It cannot be elected itself (`Seat::is_of`).
-        Seat::Founder if peer.has_joined => (known.is_restored, Incarnation::NONE),
-        Seat::Founder | Seat::None => (is_as_met || peer.has_joined || peer.replaces, known.met),
+        Seat::InitialMember if peer.has_joined => (known.is_restored, Incarnation::NONE),
+        Seat::InitialMember | Seat::None => {
+            (is_as_met || peer.has_joined || peer.replaces, known.met)
+        }
     };
     // A joined peer gets its history id only when a member treats it as a member.
     let was_added = peer.has_joined && peer.history.id.is_some();
@@ -391,7 +393,7 @@ pub(crate) enum Cause {
     /// address of an open record. For example, a client writes to A and B of the previous example
     /// before C connects. C's record is open in A's log, and C already has data, so the bootstrap
     /// was probably a mistake.
-    FoundedOver,
+    BootstrappedOver,
     /// The node is the only voter, and has a rival. Either the leader of another history has a
     /// voter record for this node, or this node's log or list has a node that was reset from the
     /// same history. For example, A is wiped and started with a list of only itself, while the
@@ -459,14 +461,14 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     let shares_seat = own.relation >= Relation::Seat || other.relation >= Relation::Member;
     // A restore is deliberate. So a leftover node of the old group does not stop the restored
     // group, unless that node has a leader and can therefore serve clients.
-    let is_founded_over =
+    let is_bootstrapped_over =
         own.relation == Relation::OpenSeat && (other.has_leader || !meeting.is_restored);
     let is_rival = other.leads && other.relation == Relation::Seat
         || meeting.ancestry == Ancestry::Sibling && own.relation >= Relation::Listed;
     let cause = match (own.is_written, other.is_written) {
         (true, false) => return None,
         (false, true) if shares_seat => Cause::Unwritten,
-        (true, true) if is_founded_over => Cause::FoundedOver,
+        (true, true) if is_bootstrapped_over => Cause::BootstrappedOver,
         _ if meeting.is_only_voter && is_rival => Cause::SeatTaken,
         _ => return None,
     };
@@ -613,7 +615,7 @@ mod tests {
                 |it| it.own.is_written = false,
                 Cause::Unwritten,
             ),
-            (Relation::OpenSeat, |_| (), Cause::FoundedOver),
+            (Relation::OpenSeat, |_| (), Cause::BootstrappedOver),
             (
                 Relation::Unknown,
                 |it| it.is_only_voter = true,
@@ -681,7 +683,7 @@ mod tests {
 
     #[test]
     fn a_node_that_lacks_the_seat_of_a_copy_does_not_count_it() {
-        for seat in [Seat::None, Seat::Founder, Seat::Open] {
+        for seat in [Seat::None, Seat::InitialMember, Seat::Open] {
             let known = Known {
                 seat,
                 met: Incarnation(7),

@@ -164,7 +164,7 @@ fn failed(error: io::Error) -> SnapshotError {
 
 /// Creates the data directory of a stopped node from a backup.
 pub(crate) fn create_directory(backup: &Path, config: &Config) -> Result<Index, StartError> {
-    check_founders(config)?;
+    check_initial_members(config)?;
     let (host, group) = (config.host.clone().checked()?, &config.group);
     group.check(host.id)?;
     let backup = Backup::open(backup)?;
@@ -199,10 +199,10 @@ pub(crate) fn open_directory(
             ),
         });
     }
-    Ok(HostDirectory::open_to_found(Disk::new(dir), identity)?)
+    Ok(HostDirectory::open_to_bootstrap(Disk::new(dir), identity)?)
 }
 
-/// Refuses to found a group again that this host has deleted: it may have moved to other hosts.
+/// Refuses to bootstrap a group again that this host has deleted: it may have moved to other hosts.
 pub(crate) fn check_not_deleted(directory: &HostDirectory, group: u32) -> Result<(), StartError> {
     generation::begin(directory, group, None, true).map(drop)
 }
@@ -224,7 +224,7 @@ pub(crate) fn check_source(backup: &Backup, group: &GroupConfig) -> Result<(), S
     })
 }
 
-pub(crate) fn check_founders(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check_initial_members(config: &Config) -> Result<(), StartError> {
     let (id, members) = (config.host.id, &config.group.members);
     if !members.iter().any(|member| member.id == id) {
         return Err(StartError::Config {
@@ -244,7 +244,7 @@ pub(crate) fn new_group(group: &GroupConfig, backup: &Backup) -> NewGroup {
     options.max_record_bytes = group.max_entry_bytes;
     NewGroup {
         group_id: group.id,
-        founding: group.membership_from_backup(backup.digest),
+        initial_membership: group.membership_from_backup(backup.digest),
         term_step: term_step(options.created_us.saturating_sub(backup.last.time_us)),
         // The backup of an early release may not record its kind.
         ends_sessions: Kind::recorded(backup.last.machine.kind)

@@ -76,7 +76,7 @@ pub fn write_backup(
         }
     }
     check_name(machine).map_err(|error| invalid(error.to_string()))?;
-    // Log time begins with the clocks of the founders, and not with that of this machine.
+    // Log time begins with the clocks of the initial members, and not with that of this machine.
     let time_us = 0;
     let version = machine.version_in_force();
     let timers = Timers::default();

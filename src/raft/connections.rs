@@ -38,7 +38,7 @@ impl Core {
         if self.is_leader() {
             self.wake(now_us); // There may be no quorum left.
         }
-        self.keep_founding();
+        self.keep_bootstrapping();
         self.connections.0.retain(|node| node.0 != id);
         self.fitness.on_disconnected(id);
         if let Some(progress) = self.peer_mut(id).and_then(Peer::progress_mut) {

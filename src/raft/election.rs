@@ -206,11 +206,11 @@ impl Core {
         }
     }
 
-    /// A voter that lacks committed entries, or has missed the founding, waits for a leader to send
-    /// the entries, and no leader would if the voter was removed. So the voter asks for pre-votes
-    /// all the same, and counts none: the members answer a former member with `Removed`.
+    /// A voter that lacks committed entries, or has missed the bootstrap, waits for a leader to
+    /// send the entries, and no leader would if the voter was removed. So the voter asks for
+    /// pre-votes all the same, and counts none: the members answer a former member with `Removed`.
     fn ask_whether_removed(&mut self) {
-        let awaits_leader = self.lacks_committed() || self.has_missed_founding();
+        let awaits_leader = self.lacks_committed() || self.has_missed_bootstrap();
         if awaits_leader && self.role() == Role::Follower && !self.is_healing() {
             self.request_votes(true);
         }
@@ -266,7 +266,7 @@ impl Core {
         sizes: &impl EntrySizes,
     ) {
         // A later term would end the wait, and the node could found a second group.
-        if self.has_missed_founding() && self.follows() {
+        if self.has_missed_bootstrap() && self.follows() {
             self.unrecord_received();
             return;
         }

@@ -12,12 +12,12 @@
 //! messages that wait for its disk are never sent. The core gets the refusal at once; the status
 //! shows the exclusion once the exclusion is durable. Only the operator lifts an exclusion.
 //!
-//! **Founding.** A directory that is empty or was just restored is *untried*: it may stand in the
+//! **Bootstrap.** A directory that is empty or was just restored is *untried*: it may stand in the
 //! place of another directory, and only a peer can tell. So the node neither campaigns nor votes
 //! until all voters have been connected as new nodes for a quarter of an election timeout (a
-//! refusal comes at once). Without `founds_with_all` it waits for no absent voter. In any case it
-//! waits for as long as a listed peer answers without showing whether it has history: that peer may
-//! still be reading its log. A waiting node follows a leader at once.
+//! refusal comes at once). Without `bootstraps_with_all` it waits for no absent voter. In any case
+//! it waits for as long as a listed peer answers without showing whether it has history: that peer
+//! may still be reading its log. A waiting node follows a leader at once.
 //!
 //! **Waiting to join.** A node without entries has promised nothing with this directory that the
 //! log of any group depends on. So instead of staying excluded the node can forget its members, and
@@ -102,7 +102,7 @@ impl Core {
     pub(super) fn awaits_refusal(&self) -> bool {
         let long_enough_us = self.config.election_timeout_us / 4;
         let latest_us = self.now_us.saturating_sub(long_enough_us);
-        self.awaits_undecided() || self.lacks_founder_since(latest_us)
+        self.awaits_undecided() || self.lacks_initial_member_since(latest_us)
     }
 
     fn awaits_undecided(&self) -> bool {
@@ -110,34 +110,36 @@ impl Core {
     }
 
     /// Whether this node ignores a candidate whose log ends at `last`. A longer log is that of a
-    /// group that has begun. It needs no further founder, and knows whose votes count.
+    /// group that has begun. It needs no further initial member, and knows whose votes count.
     pub(super) fn withholds_vote(&self, last: u64) -> bool {
         self.awaits_undecided() || last <= self.last_index() && self.awaits_refusal()
     }
 
-    fn lacks_founder_since(&self, at_us: u64) -> bool {
+    fn lacks_initial_member_since(&self, at_us: u64) -> bool {
         let mut ids = self.peers.iter().map(|peer| peer.id);
-        self.is_untried() && ids.any(|id| self.awaits_founder_since(id, at_us))
+        self.is_untried() && ids.any(|id| self.awaits_initial_member_since(id, at_us))
     }
 
-    fn awaits_founder_since(&self, id: NodeId, at_us: u64) -> bool {
+    fn awaits_initial_member_since(&self, id: NodeId, at_us: u64) -> bool {
         let has_history = self.peers.iter().any(|it| it.id == id && it.has_history);
         let is_missing = has_history || !self.is_connected_since(id, at_us);
-        self.config.founds_with_all && id != self.id() && self.is_voter(id) && is_missing
+        self.config.bootstraps_with_all && id != self.id() && self.is_voter(id) && is_missing
     }
 
     /// Whether the group has begun without this node.
-    pub(super) fn has_missed_founding(&self) -> bool {
+    pub(super) fn has_missed_bootstrap(&self) -> bool {
         self.is_untried() && self.peers.iter().any(|it| it.has_history)
     }
 
     /// Whether the group cannot begin until this voter has connected as a new node.
-    pub(crate) fn awaits_founder(&self, id: NodeId) -> bool {
-        self.is_untried() && !self.is_excluded() && self.awaits_founder_since(id, self.now_us)
+    pub(crate) fn awaits_initial_member(&self, id: NodeId) -> bool {
+        self.is_untried()
+            && !self.is_excluded()
+            && self.awaits_initial_member_since(id, self.now_us)
     }
 
     /// Says whether a peer that connects belongs to a group that has begun, while this node is
-    /// about to found one. Such a peer does not refuse a node that its log has forgotten.
+    /// about to bootstrap one. Such a peer does not refuse a node that its log has forgotten.
     pub(crate) fn set_has_history(&mut self, id: NodeId, has_history: bool) {
         if let Some(peer) = self.peer_mut(id) {
             peer.has_history = has_history;
@@ -145,8 +147,8 @@ impl Core {
     }
 
     /// A connection is about to end. All voters are needed only once.
-    pub(super) fn keep_founding(&mut self) {
-        if self.config.founds_with_all && !self.awaits_refusal() {
+    pub(super) fn keep_bootstrapping(&mut self) {
+        if self.config.bootstraps_with_all && !self.awaits_refusal() {
             self.exclusion.untried_term = None;
         }
     }

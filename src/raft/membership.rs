@@ -59,7 +59,7 @@ pub(crate) struct Memberships {
 }
 
 impl Memberships {
-    /// From the founding membership, or a snapshot's membership, and the later memberships in the
+    /// From the initial membership, or a snapshot's membership, and the later memberships in the
     /// log.
     pub(super) fn new(all: Vec<(u64, Membership)>, commit: u64) -> Self {
         assert!(
@@ -91,7 +91,7 @@ impl Memberships {
         &self.newest().1
     }
 
-    /// The entry of the membership in force; 0 for the founding membership.
+    /// The entry of the membership in force; 0 for the initial membership.
     pub(super) fn index(&self) -> u64 {
         self.newest().0
     }
@@ -142,7 +142,7 @@ impl Memberships {
 }
 
 impl Core {
-    /// The membership in force, and the index of its entry; 0 for the founding membership.
+    /// The membership in force, and the index of its entry; 0 for the initial membership.
     pub(crate) fn membership(&self) -> (u64, &Membership) {
         (self.memberships.index(), self.memberships.current())
     }

@@ -46,7 +46,7 @@
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
 //! | `heal.rs` | a node that has lost durable data | not there |
 //! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow | not there |
-//! | `exclusion.rs` | a node with the wrong directory; founding | not there |
+//! | `exclusion.rs` | a node with the wrong directory; bootstrap | not there |
 //! | `lost_majority.rs` | a node that goes on alone | not there |
 //! | `trace.rs` | a record of the steps, for the simulator | |
 //!
@@ -168,7 +168,7 @@ pub(crate) struct CoreConfig {
     pub(crate) disk_stall_us: u64,
     /// A node with an untried directory neither campaigns nor votes until all voters have
     /// connected.
-    pub(crate) founds_with_all: bool,
+    pub(crate) bootstraps_with_all: bool,
     /// The duration of a leader lease, less than an election timeout. `None`: this node neither
     /// requests nor grants leases.
     pub(crate) lease_us: Option<u64>,
@@ -198,7 +198,7 @@ pub(crate) struct InitialState {
     pub(crate) excluded: bool,
     /// The directory was made from a backup, and has taken part in no election.
     pub(crate) is_as_restored: bool,
-    /// The founding membership (index 0; without members if the node joins) or the snapshot's
+    /// The initial membership (index 0; without members if the node joins) or the snapshot's
     /// membership, and the later memberships in the log, each with the index of its entry.
     pub(crate) memberships: Vec<(u64, Membership)>,
 }

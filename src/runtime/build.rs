@@ -274,9 +274,9 @@ pub(crate) fn open_group(
     service::check_name(machine.as_ref())?;
     let mut config = config.clone();
     config.group = config.group.or_environment(std::env::var_os)?;
-    let founds = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
+    let bootstraps = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
     let wanted = config.group.generation;
-    let generation = generation::begin(&*host.directory()?, config.group.id, wanted, founds)?;
+    let generation = generation::begin(&*host.directory()?, config.group.id, wanted, bootstraps)?;
     config.group.generation = Some(generation);
     let config = &config;
     let place = host.place(number.unwrap_or(ONLY), config)?;

@@ -39,7 +39,7 @@ impl SimGroup {
             operator: operator.map(|plan| Operator::new(plan, group)),
             awaits_operator: false,
             reference,
-            raft: RaftChecks::new(plan.founders),
+            raft: RaftChecks::new(plan.initial_members),
             service: Service::default(),
             probes: BTreeMap::new(),
             subscriber: MovingSubscriber::at(1),

@@ -126,7 +126,7 @@ pub(crate) struct Workload {
 /// How the clients use sessions.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionWorkload {
-    /// The limits at the founding of the group.
+    /// The limits at the bootstrap of the group.
     pub(crate) limits: SessionLimits,
     /// Number of clients; each has one session at a time.
     pub(crate) clients: usize,
@@ -200,8 +200,8 @@ pub(crate) struct OperatorPlan {
 pub(crate) struct RunPlan {
     /// All hosts. The last ones are outside of the groups at first.
     pub(crate) hosts: usize,
-    /// Number of hosts that found the groups.
-    pub(crate) founders: usize,
+    /// Number of hosts that bootstrap the groups.
+    pub(crate) initial_members: usize,
     /// `None`: the members never change.
     pub(crate) operator: Option<OperatorPlan>,
     /// An operator repairs what the final check of liveness finds stuck.
@@ -269,7 +269,7 @@ impl RunPlan {
         let ops = rng.pick(&[150, 500, 1_500]);
         let mut plan = Self {
             hosts,
-            founders: hosts,
+            initial_members: hosts,
             operator: None,
             has_final_repairs: true,
             rings: RingSizes {
@@ -347,7 +347,7 @@ impl RunPlan {
         workloads: Vec<Workload>,
         options: impl FnOnce(Builder<T>) -> Builder<T>,
     ) -> Self {
-        let mut config = Config::new(NodeId(1), "simulated", founders(hosts));
+        let mut config = Config::new(NodeId(1), "simulated", initial_members(hosts));
         let default_segment_bytes = config.group.segment_bytes;
         config.group = Builder::group_config(config.clone(), options);
         let checked = config.checked();
@@ -359,7 +359,7 @@ impl RunPlan {
         }
         Self {
             hosts,
-            founders: hosts,
+            initial_members: hosts,
             operator: None,
             has_final_repairs: true,
             rings: RingSizes::of(&config.group),
@@ -411,7 +411,8 @@ impl RunPlan {
             workload.has_timers = !workload.own_disk && rng.chance(500_000);
             workload.has_subscribers = rng.chance(500_000);
         }
-        self.deletes_group = self.operator.is_none() && self.founders >= 3 && rng.chance(400_000);
+        self.deletes_group =
+            self.operator.is_none() && self.initial_members >= 3 && rng.chance(400_000);
         for workload in self.workloads.iter_mut().filter(|it| it.has_checkpoints) {
             workload.saves_changes = rng.chance(600_000);
             workload.max_replay_time = rng
@@ -476,7 +477,7 @@ pub(crate) fn lower_limits(group: &mut GroupConfig, mut rng: Rng) {
     }
 }
 
-fn founders(hosts: usize) -> Vec<Member> {
+fn initial_members(hosts: usize) -> Vec<Member> {
     let ids = 1..=hosts as u32;
     ids.map(|id| Member::voter(NodeId(id), format!("sim:{id}")))
         .collect()
@@ -485,7 +486,7 @@ fn founders(hosts: usize) -> Vec<Member> {
 /// The number of members and the timings are given; all limits are small, so that runs reach them.
 fn draw_config(rng: &mut Rng, hosts: usize, election_ms: u64) -> Config {
     let small_windows = rng.chance(300_000);
-    let mut config = Config::new(NodeId(1), "simulated", founders(hosts));
+    let mut config = Config::new(NodeId(1), "simulated", initial_members(hosts));
     config.group.election_timeout = Duration::from_millis(election_ms);
     config.group.heartbeat = Some(Duration::from_millis(election_ms / rng.pick(&[3, 10])));
     config.group.proposal_timeout = Duration::from_millis(election_ms * rng.pick(&[2, 5, 20]));

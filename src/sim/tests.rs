@@ -47,7 +47,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn the_operator_repairs_a_yielded_member_and_a_wiped_founder_in_time() {
+fn the_operator_repairs_a_yielded_member_and_a_wiped_initial_member_in_time() {
     for (seed, remedy) in [
         (1_837_617_213, "operator: resumed after an empty reset"),
         (1_451_061_280, "operator: wiped founder rejoined"),

@@ -492,7 +492,7 @@ impl fmt::Display for Exclusion {
             .map_or("a peer".to_owned(), |by| format!("node {by}"));
         f.write_str(&match self.cause {
             ExclusionCause::OtherDirectory => advice::replaced(&peer, self.follows_list),
-            ExclusionCause::FoundedOver => advice::founded_over(&peer),
+            ExclusionCause::FoundedOver => advice::bootstrapped_over(&peer),
             ExclusionCause::Reset => advice::reset_elsewhere(&peer),
             ExclusionCause::Diverged { index } => advice::diverged(&peer, index),
         })

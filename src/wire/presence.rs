@@ -76,7 +76,7 @@ pub(crate) struct Announcement {
     pub(crate) service: u32,
     /// The directory replaces a lost one.
     pub(crate) replaces: bool,
-    /// The node did not found the group: it has joined, or is to join.
+    /// The node did not bootstrap the group: it has joined, or is to join.
     pub(crate) has_joined: bool,
     /// The format level that the node can read.
     pub(crate) level: Level,

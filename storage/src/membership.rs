@@ -52,8 +52,8 @@ const CONFIRMED_ADDRESS: u8 = 16;
 /// The party that has chosen the members of a group whose log has seats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
-    /// The members are as founded or restored.
-    Founders = 1,
+    /// The members are the initial or the restored ones.
+    InitialMembers = 1,
     /// The members have followed the lists of the nodes, or a lost directory was replaced.
     Lists = 2,
     /// A caller has changed or reset them.
@@ -86,7 +86,7 @@ pub struct Member {
 pub struct Membership {
     /// The history of the group.
     pub history: HistoryId,
-    /// Index of the entry that the membership is from; 0: as founded.
+    /// Index of the entry that the membership is from; 0: the initial one.
     pub index: u64,
     /// A change is in progress: decisions need a majority of the new voters and one of the outgoing
     /// voters.
@@ -214,7 +214,7 @@ impl Member {
     /// `None`: the log has no seats yet.
     pub fn author(&self) -> Option<Author> {
         match self.later.first()? >> AUTHOR_AT & 3 {
-            1 => Some(Author::Founders),
+            1 => Some(Author::InitialMembers),
             2 => Some(Author::Lists),
             3 => Some(Author::Administrator),
             _ => None,
@@ -265,7 +265,7 @@ impl Member {
 }
 
 impl Membership {
-    /// The membership after the entry at `index` (0: as founded), neither joint nor forced.
+    /// The membership after the entry at `index` (0: the initial one), neither joint nor forced.
     ///
     /// # Errors
     /// A node is listed twice, an address is too long, or all together take more than 4,000 bytes.

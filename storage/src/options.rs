@@ -35,10 +35,10 @@ pub struct Options {
     /// cannot continue a transfer that another began. Default: 64 KiB. Minimum: 256. Maximum:
     /// 1 MiB.
     pub snapshot_chunk_bytes: u32,
-    /// The members that found the group, if the directory is empty. `None`: the node joins a group
-    /// that exists. An existing directory keeps its own, see [`crate::Recovered::founding`].
-    /// Default: `None`.
-    pub founding: Option<Membership>,
+    /// The members that bootstrap the group, if the directory is empty. `None`: the node joins a
+    /// group that exists. An existing directory keeps its own, see
+    /// [`crate::Recovered::initial_membership`]. Default: `None`.
+    pub initial_membership: Option<Membership>,
     /// Whether damaged durable records are cut off even if this node is the only voter and nothing
     /// can be refetched. A node with other voters, by the membership in its directory, always cuts
     /// them off and refetches them from its peers; [`crate::Recovered::data_loss`] says what is
@@ -69,7 +69,7 @@ impl Default for Options {
             sync: true,
             flush: FlushBackend::Auto,
             snapshot_chunk_bytes: 64 << 10,
-            founding: None,
+            initial_membership: None,
             heal: false,
             replaces: false,
             created_us: 0,
@@ -87,7 +87,7 @@ impl std::fmt::Debug for Options {
             .field("sync", &self.sync)
             .field("flush", &self.flush)
             .field("snapshot_chunk_bytes", &self.snapshot_chunk_bytes)
-            .field("founding", &self.founding)
+            .field("founding", &self.initial_membership)
             .field("heal", &self.heal)
             .field("replaces", &self.replaces)
             .field("machine", &self.machine)

@@ -103,7 +103,7 @@ fn import(sold: u64, backup: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Runs once on each founder, before its first start.
+/// Runs once on each initial member, before its first start.
 fn prepare(id: u32, dir: &Path, members: Vec<Member>, backup: &Path) -> Fallible<()> {
     Node::builder(NodeId(id), dir, members).restore(backup)?;
     Ok(())

@@ -175,7 +175,7 @@ fn kind(slot: Slot) -> u64 {
     match slot {
         Slot::None => 0,
         Slot::Learner => 1,
-        Slot::Founder => 2,
+        Slot::InitialMember => 2,
         Slot::Open => 3,
         Slot::Held(_) => 4,
     }

@@ -292,7 +292,7 @@ fn replicating_to_an_old_machine_breaks_promise_3() {
 }
 
 #[test]
-fn comparing_only_the_founders_breaks_promise_4() {
+fn comparing_only_the_initial_members_breaks_promise_4() {
     let fits = |own: History, other| {
         History {
             is_tentative: true,

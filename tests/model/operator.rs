@@ -97,7 +97,7 @@ pub fn errors(world: &World) -> Vec<Move> {
         if *disk
             == (Disk {
                 original,
-                ..world.founder(disk.id)
+                ..world.initial_member(disk.id)
             })
         {
             let (own, all) = (1 << disk.id, world.ids(mounted));
@@ -278,7 +278,7 @@ pub fn make(world: &mut World, action: Move) {
                 history: HistoryId(8 + u64::from(disk.id)),
                 ..Log::NONE
             };
-            disk.log.slots[disk.id as usize] = Slot::Founder;
+            disk.log.slots[disk.id as usize] = Slot::InitialMember;
         }
         Move::Mistype { disk, voters } => {
             let log = &mut world.disks[disk].log;
@@ -352,7 +352,7 @@ fn successor(world: &World, at: usize) -> Disk {
         address,
         list,
         twin,
-        ..world.founder(id)
+        ..world.initial_member(id)
     };
     disk.log.addresses = list;
     disk
@@ -425,7 +425,7 @@ fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
                 joined: (id == reused).then_some(log.history),
                 log,
                 knows_seats: true,
-                ..world.founder(id)
+                ..world.initial_member(id)
             });
         }
     }

@@ -121,8 +121,10 @@ pub fn copies_do_not_split(world: &World, leaders: &[Leader]) -> Result<(), Stri
 /// Promise 4: when nodes of two histories meet, each refuses the other. The product reports every
 /// such refusal.
 pub fn both_refuse(rules: &Rules, world: &World) -> Result<(), String> {
-    let founded = world.select(|_, disk| disk.runs() && disk.knows_seats);
-    for (own, peer) in each(founded).flat_map(|own| each(founded).map(move |peer| (own, peer))) {
+    let bootstrapped = world.select(|_, disk| disk.runs() && disk.knows_seats);
+    for (own, peer) in
+        each(bootstrapped).flat_map(|own| each(bootstrapped).map(move |peer| (own, peer)))
+    {
         let (node, other) = (&world.disks[own], &world.disks[peer]);
         let differ = node.log.history != other.log.history || node.skips() != other.skips();
         if differ && are_in_reach(node, other) && rules.admission(world, own, peer).is_some() {

@@ -160,8 +160,8 @@ fn relation(node: &Disk, other: &Disk) -> Relation {
         _ if !node.log.locates(other) => Relation::Elsewhere,
         Slot::Held(_) => Relation::Seat,
         Slot::Open => Relation::OpenSeat,
-        Slot::Founder | Slot::Learner if node.log.version != 0 => Relation::Member,
-        Slot::Founder | Slot::Learner => Relation::Listed,
+        Slot::InitialMember | Slot::Learner if node.log.version != 0 => Relation::Member,
+        Slot::InitialMember | Slot::Learner => Relation::Listed,
     };
     let listed = match node.list[other.id as usize] {
         _ if node.is_alone => Relation::Unknown,

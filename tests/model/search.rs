@@ -37,8 +37,8 @@ pub struct Model {
     pub move_count: u8,
     /// See [`World::faults_left`].
     pub fault_count: Option<u8>,
-    /// All founders have connected before anything else happens, which saves most states of a large
-    /// group.
+    /// All initial members have connected before anything else happens, which saves most states of
+    /// a large group.
     pub starts_connected: bool,
     pub moves: Moves,
     /// The promises to check, from 1 to 5, and [`ADVICE`].
@@ -127,7 +127,7 @@ impl Model {
         world.voter_count -= usize::from(self.has_learner);
         world.keeps_house = self.keeps_house;
         for id in 0..self.node_count {
-            world.disks.push(world.founder(id as u8));
+            world.disks.push(world.initial_member(id as u8));
         }
         if self.starts_connected {
             for b in 0..self.node_count {

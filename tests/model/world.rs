@@ -9,8 +9,8 @@ use storage::{HistoryId, Incarnation};
 use crate::life_cycle::{Cause, History, Seat};
 
 pub const MAX_NODES: usize = 5;
-/// The number of founders with the correct list. Other lists and the backup have other numbers
-/// below 256.
+/// The number of initial members with the correct list. Other lists and the backup have other
+/// numbers below 256.
 pub const CORRECT_LIST: HistoryId = HistoryId(1);
 /// The list half of the second cluster's history id.
 pub const FOREIGN_LIST: HistoryId = HistoryId(3);
@@ -29,7 +29,7 @@ pub type Set = u16;
 pub enum Slot {
     None,
     Learner,
-    Founder,
+    InitialMember,
     Open,
     Held(u8),
 }
@@ -102,7 +102,7 @@ pub struct Disk {
     /// The list has only the node itself. Any other list has all ids.
     pub is_alone: bool,
     pub replaces: bool,
-    /// The node has given up founding, and has this number.
+    /// The node has given up bootstrapping, and has this number.
     pub joined: Option<HistoryId>,
     pub log: Log,
     /// The node knows that the seats are committed.
@@ -131,8 +131,8 @@ pub struct World {
     /// A leader may append a command of its own before a client writes.
     pub keeps_house: bool,
     pub moves_left: u8,
-    /// A fault is a term that leaves an entry uncommitted, or a restart that makes a founder
-    /// tentative again. `None`: any number.
+    /// A fault is a term that leaves an entry uncommitted, or a restart that makes an initial
+    /// member tentative again. `None`: any number.
     pub faults_left: Option<u8>,
     pub was_restored: bool,
     pub disks: Vec<Disk>,
@@ -147,7 +147,7 @@ impl Slot {
     pub fn seat(self) -> Seat {
         match self {
             Self::None | Self::Learner => Seat::None,
-            Self::Founder => Seat::Founder,
+            Self::InitialMember => Seat::InitialMember,
             Self::Open => Seat::Open,
             Self::Held(original) => Seat::Held(incarnation(original)),
         }
@@ -172,7 +172,7 @@ impl Log {
     };
 
     pub fn is_seated(&self) -> bool {
-        self.version != 0 && !self.slots.contains(&Slot::Founder)
+        self.version != 0 && !self.slots.contains(&Slot::InitialMember)
     }
 
     pub fn has_commands(&self) -> bool {
@@ -257,13 +257,13 @@ impl World {
     }
 
     /// The next directory: an empty one, started with the correct list.
-    pub fn founder(&self, id: u8) -> Disk {
+    pub fn initial_member(&self, id: u8) -> Disk {
         let mut log = Log {
             history: CORRECT_LIST,
             ..Log::NONE
         };
         log.slots[..self.node_count].fill(Slot::Learner);
-        log.slots[..self.voter_count].fill(Slot::Founder);
+        log.slots[..self.voter_count].fill(Slot::InitialMember);
         Disk {
             id,
             original: self.disks.len() as u8,

@@ -85,10 +85,10 @@ fn record() {
     let _ports = claim_ports(PORTS);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut processes = Processes::new();
-    let founders = [1, 2, 3].map(|id| format!("{id}={}", addr(id))).join(",");
-    let founding = ["--groups", "5", "--founders", &founders];
+    let initial_members = [1, 2, 3].map(|id| format!("{id}={}", addr(id))).join(",");
+    let bootstrap = ["--groups", "5", "--founders", &initial_members];
     for id in 1..=3 {
-        start(&mut processes, &build, dir.path(), id, &founding);
+        start(&mut processes, &build, dir.path(), id, &bootstrap);
     }
     start(&mut processes, &build, dir.path(), 4, &["--zone", "c"]);
     for id in 1..=4 {

@@ -101,8 +101,8 @@ pub(super) fn hidden_leader(survey: &Survey, group: u32) -> Option<&'static str>
 
 fn of_group(survey: &Survey, group: u32, mut say: impl FnMut(String)) {
     // An empty directory is no second group.
-    let mut foundings = survey.foundings(group);
-    foundings.retain(|history, _| {
+    let mut histories = survey.foundings(group);
+    histories.retain(|history, _| {
         survey
             .group(group)
             .any(|(_, report)| report.founding == *history && report.last > 0)
@@ -112,7 +112,7 @@ fn of_group(survey: &Survey, group: u32, mut say: impl FnMut(String)) {
         let leader = survey.group(group).find(|(_, report)| report.leads());
         say(match leader {
             None => none,
-            Some((node, _)) if foundings.len() > 1 => {
+            Some((node, _)) if histories.len() > 1 => {
                 format!("{none}: node {node} leads another history")
             }
             Some((node, _)) => {
@@ -120,8 +120,8 @@ fn of_group(survey: &Survey, group: u32, mut say: impl FnMut(String)) {
             }
         });
     }
-    if foundings.len() > 1 {
-        let nodes: Vec<&Vec<u32>> = foundings.values().collect();
+    if histories.len() > 1 {
+        let nodes: Vec<&Vec<u32>> = histories.values().collect();
         say(format!(
             "group {group} EXISTS {} TIMES, on nodes {nodes:?}: it was founded while a volume was not mounted, or its members \
              were reset, or began with different backups or generations. See docs/operating.md#split-brain",

@@ -44,7 +44,7 @@ pub(super) fn restore(args: &RestoreArgs, out: &mut Output) -> Result<(), Failur
         all::tell(format_args!("ringraft: {text}"));
     }
     let groups = manifest.digests.keys().enumerate();
-    let placement = groups.map(|(at, group)| (*group, founders(&hosts, replicas, at)));
+    let placement = groups.map(|(at, group)| (*group, initial_members(&hosts, replicas, at)));
     let mut placement = BTreeMap::from_iter(placement);
     let label = args.label.as_deref().unwrap_or_default();
     let roster = roster(&manifest, &placement, label);
@@ -104,7 +104,7 @@ fn roster(manifest: &Manifest, placement: &BTreeMap<u32, Vec<Member>>, label: &s
 }
 
 /// The hosts of the group at this position of the manifest. Every host has to find the same ones.
-fn founders(hosts: &[Member], replicas: usize, position: usize) -> Vec<Member> {
+fn initial_members(hosts: &[Member], replicas: usize, position: usize) -> Vec<Member> {
     let chosen = hosts.iter().cycle().skip(position % hosts.len());
     let mut chosen = Vec::from_iter(chosen.take(replicas).cloned());
     chosen.sort_by_key(|member| member.id);

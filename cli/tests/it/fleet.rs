@@ -119,28 +119,29 @@ impl Fleet {
         }
     }
 
-    /// Starts the hosts 1 to `count`, and founds the groups 1 to `groups`, with a command in each.
-    pub(super) fn new(count: u32, groups: u32, founders: impl Fn(u32) -> Vec<u32>) -> Self {
+    /// Starts the hosts 1 to `count`, and bootstraps the groups 1 to `groups`, with a command in
+    /// each.
+    pub(super) fn new(count: u32, groups: u32, initial_members: impl Fn(u32) -> Vec<u32>) -> Self {
         let mut fleet = Self::stopped(count);
         (1..=count).for_each(|id| fleet.start(id));
         std::thread::scope(|scope| {
             for group in 1..=groups {
-                let (fleet, founders) = (&fleet, founders(group));
-                scope.spawn(move || fleet.found(group, &founders, 0));
+                let (fleet, initial_members) = (&fleet, initial_members(group));
+                scope.spawn(move || fleet.found(group, &initial_members, 0));
             }
         });
         fleet
     }
 
-    pub(super) fn found(&self, group: u32, founders: &[u32], generation: u16) {
+    pub(super) fn found(&self, group: u32, initial_members: &[u32], generation: u16) {
         let voter = |id: &u32| Member::voter(NodeId(*id), self.addr(*id));
         let open = |id| {
             let (host, program) = &self.running[id];
-            let builder = host.group(group, founders.iter().map(voter).collect());
+            let builder = host.group(group, initial_members.iter().map(voter).collect());
             let builder = builder.generation(generation);
             program.open(group, builder).expect("it opens")
         };
-        let nodes = Vec::from_iter(founders.iter().map(open));
+        let nodes = Vec::from_iter(initial_members.iter().map(open));
         until("a command is applied", || self.increment(group));
         until("each seat is held", || {
             let mut all = nodes.iter().map(Node::status);

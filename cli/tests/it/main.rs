@@ -34,7 +34,7 @@ use storage::{
 const RECORDS: u64 = 60;
 
 /// The data directory of a node with one group: three segments with 60 records of terms 1 and 2.
-/// The node founded it alone, so it cannot heal.
+/// The node bootstrapped it alone, so it cannot heal.
 struct Node {
     data: tempfile::TempDir,
 }
@@ -43,7 +43,7 @@ fn options() -> Options {
     let mut options = Options::default();
     options.segment_bytes = 16 << 10;
     options.max_record_bytes = 4 << 10;
-    options.founding = Some(alone());
+    options.initial_membership = Some(alone());
     options.machine = MachineFormat {
         kind: 1,
         version: 4,
@@ -68,10 +68,10 @@ fn three() -> Membership {
 
 impl Node {
     fn new() -> Node {
-        Node::founded_by(Some(alone()))
+        Node::bootstrapped_by(Some(alone()))
     }
 
-    fn founded_by(founding: Option<Membership>) -> Node {
+    fn bootstrapped_by(initial_membership: Option<Membership>) -> Node {
         let node = Node {
             data: tempfile::tempdir().expect("a temporary directory"),
         };
@@ -82,7 +82,7 @@ impl Node {
         };
         HostDirectory::open(Disk::new(node.data.path()), &host, true).expect("a new directory");
         let mut options = options();
-        options.founding = founding;
+        options.initial_membership = initial_membership;
         let (mut log, _) = node.open(options).expect("a new log");
         let mut peers = log.known_peers();
         peers
@@ -573,7 +573,7 @@ fn repair_can_make_a_node_the_only_member() {
             .contains("the only voter already")
     );
 
-    let node = Node::founded_by(Some(three()));
+    let node = Node::bootstrapped_by(Some(three()));
     let before = node.files();
     let output = node.text(reset, 2);
     for says in [
@@ -619,14 +619,14 @@ fn a_node_that_is_no_measure_for_its_group_is_not_made_the_only_member() {
         assert!(output.contains(says), "{output}");
         assert!(node.files() == before, "a file was changed");
     };
-    refused(&Node::founded_by(None), "has not joined a group yet");
+    refused(&Node::bootstrapped_by(None), "has not joined a group yet");
 
-    let damaged = Node::founded_by(Some(three()));
+    let damaged = Node::bootstrapped_by(Some(three()));
     let (file, at) = damaged.place(40);
     damaged.flip(&file, at);
     refused(&damaged, "lacks data or is damaged");
 
-    let removed = Node::founded_by(Some(three()));
+    let removed = Node::bootstrapped_by(Some(three()));
     let (mut log, _) = removed.open(options()).expect("it opens");
     let header = Header {
         index: RECORDS + 1,
@@ -654,7 +654,7 @@ fn a_node_that_is_no_measure_for_its_group_is_not_made_the_only_member() {
 
 #[test]
 fn repair_can_skip_a_command() {
-    let node = Node::founded_by(Some(three()));
+    let node = Node::bootstrapped_by(Some(three()));
     let skip = |args: &[&str], code| {
         node.text(
             &[&["repair", "--unsafe-skip-command"][..], args].concat(),

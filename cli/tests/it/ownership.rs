@@ -38,7 +38,7 @@ fn a_backup_and_a_new_directory_are_private() {
 #[test]
 fn what_root_repairs_or_restores_belongs_to_the_owner_of_the_directory() {
     let (node, dir) = (
-        Node::founded_by(Some(three())),
+        Node::bootstrapped_by(Some(three())),
         tempfile::tempdir().expect("created"),
     );
     let give = |path: &PathBuf| chown(path, Some(NOBODY), Some(NOBODY)).is_ok();

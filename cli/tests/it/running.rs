@@ -160,7 +160,7 @@ fn the_alarms_for_no_group_and_for_two_histories_begin_and_end_with_their_causes
         let host = host.listener(listener).start().expect("it starts");
         (host, ringraft::Member::voter(NodeId(id), addr))
     });
-    let found_alone = |at: usize| {
+    let bootstrap_alone = |at: usize| {
         let (host, member) = &hosts[at];
         let group = host.group(1, vec![member.clone()]).one_of_many();
         group.start(Nothing).expect("it opens")
@@ -173,9 +173,9 @@ fn the_alarms_for_no_group_and_for_two_histories_begin_and_end_with_their_causes
         let group = host.group(0, both.clone()).one_of_many();
         group.start(Nothing).expect("it opens")
     });
-    let _first = found_alone(0);
+    let _first = bootstrap_alone(0);
     until_status(&peers, 0, "leader");
-    let second = found_alone(1);
+    let second = bootstrap_alone(1);
     until_status(&peers, 1, "group 1 EXISTS 2 TIMES");
     second.shutdown().expect("it ends in order");
     drop(second); // A host reports a group until its last handle is gone.
@@ -288,7 +288,7 @@ fn two_single_groups_of_one_name_are_two_clusters() {
 }
 
 #[test]
-fn a_member_that_has_founded_its_single_group_anew_is_shown_as_a_split_brain() {
+fn a_member_that_has_bootstrapped_its_single_group_anew_is_shown_as_a_split_brain() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut nodes = three(dir.path());
     let (id, addr, node) = nodes.remove(0);

@@ -15,7 +15,7 @@ const FOUND_WITH_ALL_VARIABLE: &str = "RINGRAFT_FOUND_WITH_ALL";
 ///
 /// # Errors
 /// The variable has another value than `true` or `false`.
-pub fn founds_with_all() -> Result<bool, String> {
+pub fn bootstraps_with_all() -> Result<bool, String> {
     let Some(value) = env::var_os(FOUND_WITH_ALL_VARIABLE) else {
         return Ok(true);
     };

@@ -610,8 +610,8 @@ fn serve(args: &mut ServeArgs, log: &Log) -> Result<(), Box<dyn std::error::Erro
         client_memory: usize::try_from(client_memory).unwrap_or(usize::MAX),
         max_entry_bytes: limits::MAX_ENTRY_BYTES,
     };
-    let founds_with_all = common::start::founds_with_all()?;
-    let Some(started) = start(args, own, &guard, founds_with_all, &stop, log)? else {
+    let bootstraps_with_all = common::start::bootstraps_with_all()?;
+    let Some(started) = start(args, own, &guard, bootstraps_with_all, &stop, log)? else {
         return Ok(());
     };
     let (node, clock) = (started.node.clone(), started.clock.clone());
@@ -676,14 +676,14 @@ fn start(
     args: &ServeArgs,
     own: &Addrs,
     guard: &Guard,
-    founds_with_all: bool,
+    bootstraps_with_all: bool,
     stop: &AtomicBool,
     log: &Log,
 ) -> Result<Option<Started>, StartError> {
     let builder = || {
         args.builder(own)
             .guard(guard.clone())
-            .found_with_all(founds_with_all)
+            .found_with_all(bootstraps_with_all)
     };
     let start = |builder: Builder| {
         let counters = machine::Counters::default();

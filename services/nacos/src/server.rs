@@ -257,7 +257,7 @@ fn run(
         .timing
         .request_timeout(crate::options::REQUEST_TIMEOUT);
     let node = node.proposal_timeout(request_timeout);
-    let node = node.found_with_all(common::start::founds_with_all()?);
+    let node = node.found_with_all(common::start::bootstraps_with_all()?);
     let node = node.max_version(setup.max_command_version.unwrap_or(u16::MAX));
     let node = match &setup.pod {
         Some(pod) => pod.apply(node).cluster(pod.cluster_name()),

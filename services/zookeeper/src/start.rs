@@ -25,7 +25,7 @@ pub(crate) fn start_guarded(
     }
     node = setup.settings.timing.apply(node);
     setup.settings.timing.log();
-    node = node.found_with_all(common::start::founds_with_all()?);
+    node = node.found_with_all(common::start::bootstraps_with_all()?);
     if let Some(version) = setup.settings.max_command_version {
         node = node.max_version(version);
     }

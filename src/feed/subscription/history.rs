@@ -1,7 +1,7 @@
 //! The hash that names a history in a subscriber's position. Positions are stored, so the hash must
 //! not change.
 //!
-//! A node has two numbers for its history, and a restore, a reset and a new founding change both.
+//! A node has two numbers for its history, and a restore, a reset and a new bootstrap change both.
 //! Each alone also differs in a harmless case: the number that the node announces changes when an
 //! operator skips a command, and the one in its members is outdated while a new node fetches the
 //! log. So a name has a hash of each, and one match suffices.
@@ -21,8 +21,8 @@ pub(super) struct HistoryName {
 }
 
 impl HistoryName {
-    /// The name of this node's history; `None` until the group is founded, or the node has joined
-    /// it.
+    /// The name of this node's history; `None` until the group is bootstrapped, or the node has
+    /// joined it.
     pub(super) fn of(shared: &Shared) -> Option<Self> {
         let life = &shared.life_cycle;
         if life.flags().is_tentative {

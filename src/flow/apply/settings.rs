@@ -168,7 +168,7 @@ impl OwnSettings {
     }
 
     /// The settings that the log's first entry stands for.
-    pub(super) fn founding<'a>(&'a self, payload: &'a [u8]) -> &'a [u8] {
+    pub(super) fn initial<'a>(&'a self, payload: &'a [u8]) -> &'a [u8] {
         match payload {
             [] => &self.first,
             list => list,

@@ -51,9 +51,9 @@ impl SnapshotTrigger {
     /// would take their snapshots together, and no majority would hide the disturbance. The later
     /// intervals are whole, and keep the distance.
     ///
-    /// Founders go by their indexes among the members. After a snapshot the node's distance to the
-    /// other members is unknown, and repeating the same lead would align the node with another
-    /// member.
+    /// Initial members go by their indexes among the members. After a snapshot the node's distance
+    /// to the other members is unknown, and repeating the same lead would align the node with
+    /// another member.
     pub(crate) fn stagger(&mut self, membership: &Membership, id: NodeId) {
         let members = membership.members();
         let count = members.len() as u64;

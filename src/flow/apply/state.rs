@@ -206,7 +206,7 @@ impl State {
         match header.kind {
             KIND_TERM_START => {
                 if index == 1 {
-                    self.apply_list(shared, header, settings.founding(payload))?;
+                    self.apply_list(shared, header, settings.initial(payload))?;
                 }
                 self.advance(header); // So a fault names this entry.
                 self.guard("new_term", |machine| machine.new_term(term, index, time_us))?;

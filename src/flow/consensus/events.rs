@@ -101,7 +101,7 @@ impl EventRecorder {
         }
     }
 
-    /// The node has given up founding: it never was a member.
+    /// The node has given up bootstrapping: it never was a member.
     pub(super) fn forget_membership(&mut self) {
         self.is_member = false;
     }

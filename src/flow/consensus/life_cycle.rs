@@ -87,7 +87,7 @@ impl Engine {
             published: &shared.life_cycle,
             has_caught_up: &|id| core.has_caught_up(id),
             is_empty_voter: &|id| core.empty_voters().any(|empty| empty == id),
-            awaits_founder: &|id| core.awaits_founder(id),
+            awaits_initial_member: &|id| core.awaits_initial_member(id),
             is_refused: &|id| {
                 let shown = shared.report.refusals.shown(shared.clock.now_us());
                 shown.iter().any(|one| one.peer == id)

@@ -1,7 +1,7 @@
 //! The reset of the members, by which this node leaves its group. Either the node continues alone,
 //! by order of its operator, because most members are permanently lost (`raft/lost_majority.rs`);
-//! or the node gives up founding, and waits to join (`life_cycle/admission/verdicts.rs` has these
-//! steps).
+//! or the node gives up bootstrapping, and waits to join (`life_cycle/admission/verdicts.rs` has
+//! these steps).
 //!
 //! The danger: a message of a former member, received before, reaches the core after the reset, and
 //! the node follows the old group again. So the network stage goes first:
@@ -70,7 +70,7 @@ impl Engine {
             |core, _| core.exclude(now_us),
             |engine, ()| {
                 if is_empty {
-                    engine.notify(Event::Leaving(Departure::GivesUpFounding));
+                    engine.notify(Event::Leaving(Departure::GivesUpBootstrapping));
                 }
                 engine.order(Order::Yield { is_empty });
             },

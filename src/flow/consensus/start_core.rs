@@ -38,7 +38,7 @@ fn core_config(config: &Config, seed: u64) -> raft::CoreConfig {
         max_inflight_messages: config.group.max_inflight_messages,
         max_inflight_bytes: config.group.max_inflight_bytes as u64,
         disk_stall_us: micros(config.group.election_timeout * 4),
-        founds_with_all: config.group.found_with_all,
+        bootstraps_with_all: config.group.found_with_all,
         quiesce_after_us: config.group.rest_after.map_or(u64::MAX, micros),
         lease_us: config.group.lease.map(|lease| {
             raft::lease_duration_us(

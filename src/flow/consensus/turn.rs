@@ -156,7 +156,7 @@ impl Consensus {
 
     /// Decides after the commits of this turn whether a batch may begin, and how long the batch may
     /// be. A new version comes first, so that a new group applies its first command under the
-    /// version of its founders.
+    /// version of its initial members.
     fn admit_batch(&mut self, now_us: u64) -> usize {
         let engine = &mut self.engine;
         let backlog_bytes = engine.core.uncommitted_bytes();

@@ -115,7 +115,7 @@ impl PeerLevels {
                 let is_known = self.remembers(peer.id);
                 members.author().is_some() && !peer.has_confirmed_address() && !is_known
             }
-            Seat::Founder | Seat::Held(_) => false,
+            Seat::InitialMember | Seat::Held(_) => false,
         }
     }
 

@@ -171,7 +171,7 @@ impl Peers {
             seat,
             met: peer.incarnation,
             has_members: !members.members().is_empty(),
-            is_restored: seat == Seat::Founder && is_restored(members),
+            is_restored: seat == Seat::InitialMember && is_restored(members),
             is_pair: votes && voter.is_some() && voters.count() == 2,
             address: located.map(address),
             is_moving: self.moving.contains(&peer.id),
@@ -202,7 +202,7 @@ impl Peers {
         peer.admission = Some(admission);
         // An empty voter is admitted, but not stored. If the voter's restored directory starts
         // later, a stored empty directory would keep it out.
-        let is_empty_voter = seat_of(members, id) == Seat::Founder && directory.has_joined;
+        let is_empty_voter = seat_of(members, id) == Seat::InitialMember && directory.has_joined;
         let is_new = peer.incarnation != directory.incarnation && !is_empty_voter;
         if admission == Admission::Admitted && is_new {
             peer.incarnation = directory.incarnation;
@@ -458,7 +458,7 @@ mod tests {
     }
 
     /// The directory of an initial member.
-    fn founder(incarnation: u64) -> Directory {
+    fn initial_member(incarnation: u64) -> Directory {
         Directory {
             incarnation: Incarnation(incarnation),
             history: history(7),
@@ -469,7 +469,7 @@ mod tests {
     fn replacement(incarnation: u64) -> Directory {
         Directory {
             replaces: true,
-            ..founder(incarnation)
+            ..initial_member(incarnation)
         }
     }
 
@@ -477,7 +477,7 @@ mod tests {
     fn joined(incarnation: u64) -> Directory {
         Directory {
             has_joined: true,
-            ..founder(incarnation)
+            ..initial_member(incarnation)
         }
     }
 
@@ -514,8 +514,14 @@ mod tests {
     fn a_new_peer_is_up_once_its_incarnation_is_on_disk() {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
-        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
+        assert_eq!(
+            connect(&mut peers, 2, initial_member(20), &members()),
+            LATER
+        );
+        assert_eq!(
+            connect(&mut peers, 3, initial_member(30), &members()),
+            LATER
+        );
         assert!(!peers.is_up(NodeId(2)) && up(&mut peers).is_empty());
         assert_eq!(files.poll(), 1);
         assert_eq!(up(&mut peers), [2]);
@@ -527,10 +533,10 @@ mod tests {
 
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
+        assert_eq!(connect(&mut peers, 2, initial_member(20), &members()), UP);
         let known = 30;
         assert_eq!(
-            connect(&mut peers, 3, founder(31), &members()),
+            connect(&mut peers, 3, initial_member(31), &members()),
             refused(known)
         );
         assert!(!peers.is_up(NodeId(3)) && !peers.disconnected(NodeId(3)));
@@ -539,12 +545,15 @@ mod tests {
     #[test]
     fn a_peer_that_changes_while_it_is_recorded_is_not_up_too_early() {
         let (mut peers, mut files) = start(&Memory::new(1));
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
+        assert_eq!(
+            connect(&mut peers, 2, initial_member(20), &members()),
+            LATER
+        );
         assert!(!peers.disconnected(NodeId(2)), "it was never up");
         // Another directory than the one that is being written.
         let known = 20;
         assert_eq!(
-            connect(&mut peers, 2, founder(21), &members()),
+            connect(&mut peers, 2, initial_member(21), &members()),
             refused(known)
         );
         assert_eq!(connect(&mut peers, 2, replacement(21), &members()), LATER);
@@ -553,11 +562,14 @@ mod tests {
         files.poll();
         assert_eq!(up(&mut peers), [2]);
         // Gone when the file is written: its next connection is up at once.
-        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
+        assert_eq!(
+            connect(&mut peers, 3, initial_member(30), &members()),
+            LATER
+        );
         assert!(!peers.disconnected(NodeId(3)));
         files.poll();
         assert!(up(&mut peers).is_empty());
-        assert_eq!(connect(&mut peers, 3, founder(30), &members()), UP);
+        assert_eq!(connect(&mut peers, 3, initial_member(30), &members()), UP);
     }
 
     #[test]
@@ -569,7 +581,11 @@ mod tests {
             history: history(0),
             ..joined(40)
         };
-        for (id, directory) in [(4, unknown), (2, founder(20)), (3, founder(30))] {
+        for (id, directory) in [
+            (4, unknown),
+            (2, initial_member(20)),
+            (3, initial_member(30)),
+        ] {
             connect(&mut peers, id, directory, &nobody);
         }
         while files.poll() > 0 {
@@ -593,7 +609,7 @@ mod tests {
         // A reset replaces the group, and forgets the peers.
         let (mut peers, mut files) = start(&memory);
         assert_eq!(peers.history.id, HistoryId(7));
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
+        assert_eq!(connect(&mut peers, 2, initial_member(20), &members()), UP);
         peers.leave(NewGroup::Reset {
             history: HistoryId(9),
             parent: HistoryId(7),
@@ -607,7 +623,7 @@ mod tests {
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
         assert_eq!(peers.history.id, HistoryId(9));
-        let directory = founder(21);
+        let directory = initial_member(21);
         assert_eq!(connect(&mut peers, 2, directory, &members()), LATER);
     }
 
@@ -626,27 +642,27 @@ mod tests {
             // The peer has lost its directory. The log tells that even to a node that has never met
             // the peer.
             (Some(member(30, true)), false, waiting(31), known(30)),
-            (Some(member(30, true)), false, founder(31), known(30)),
+            (Some(member(30, true)), false, initial_member(31), known(30)),
             // A leader has added the peer again, and this node lacks that entry.
             (Some(member(30, true)), false, joined(31), HEARD),
             (Some(member(31, true)), true, joined(31), later),
             // The log expects an initial member, and a node that has joined is none.
             (Some(member(0, true)), false, waiting(31), known(0)),
             (Some(member(0, true)), false, joined(31), HEARD),
-            (Some(member(0, true)), false, founder(31), later),
-            (Some(member(0, true)), true, founder(31), known(30)),
+            (Some(member(0, true)), false, initial_member(31), later),
+            (Some(member(0, true)), true, initial_member(31), known(30)),
             (Some(member(0, true)), true, replacement(31), later),
             // The peer was removed, and returns to be added again.
             (None, true, joined(31), later),
             (Some(member(0, false)), true, joined(31), later),
-            (None, true, founder(31), known(30)),
+            (None, true, initial_member(31), known(30)),
         ] {
             let (mut peers, mut files) = start(&Memory::new(1));
             let others = [Member::voter(NodeId(1), "")].into_iter();
             let members = Membership::new(HistoryId(7), 5, others.chain(member.clone()).collect());
             let members = members.expect("at most two members");
             if has_met {
-                connect(&mut peers, 3, founder(30), &Membership::default());
+                connect(&mut peers, 3, initial_member(30), &Membership::default());
                 files.poll();
                 peers.take_recorded().expect("it was written");
                 peers.disconnected(NodeId(3));
@@ -664,12 +680,12 @@ mod tests {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
         let no_log = Membership::default();
-        assert_eq!(connect(&mut peers, 3, founder(30), &no_log), LATER);
+        assert_eq!(connect(&mut peers, 3, initial_member(30), &no_log), LATER);
         files.poll();
         drop((peers, files));
 
         let (mut peers, _files) = start(&memory);
-        assert_eq!(connect(&mut peers, 3, founder(31), &no_log), HEARD);
+        assert_eq!(connect(&mut peers, 3, initial_member(31), &no_log), HEARD);
         assert!(peers.is_only_heard(NodeId(3)) && !peers.contradict(&no_log));
         let with = |incarnation| {
             let voter = Member {
@@ -679,10 +695,13 @@ mod tests {
             Membership::new(HistoryId(7), 1, vec![voter]).expect("one member")
         };
         assert!(peers.contradict(&with(31)));
-        assert_eq!(connect(&mut peers, 3, founder(31), &with(31)), LATER);
+        assert_eq!(connect(&mut peers, 3, initial_member(31), &with(31)), LATER);
         let known = 30;
         let refused = refused(known);
-        assert_eq!(connect(&mut peers, 3, founder(31), &with(30)), refused);
+        assert_eq!(
+            connect(&mut peers, 3, initial_member(31), &with(30)),
+            refused
+        );
     }
 
     #[test]
@@ -691,26 +710,36 @@ mod tests {
         let (mut peers, mut files) = start(&memory);
         let refused = refused(0);
         assert_eq!(connect(&mut peers, 3, waiting(31), &members()), refused);
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
+        assert_eq!(
+            connect(&mut peers, 2, initial_member(20), &members()),
+            LATER
+        );
         while files.poll() > 0 {
             peers.take_recorded().expect("it was written");
         }
         peers.disconnected(NodeId(3));
-        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
+        assert_eq!(
+            connect(&mut peers, 3, initial_member(30), &members()),
+            LATER
+        );
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
-        assert_eq!(connect(&mut peers, 3, founder(30), &members()), LATER);
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), UP);
+        assert_eq!(
+            connect(&mut peers, 3, initial_member(30), &members()),
+            LATER
+        );
+        assert_eq!(connect(&mut peers, 2, initial_member(20), &members()), UP);
     }
 
     #[test]
     fn an_empty_voter_does_not_keep_out_the_restored_directory() {
         let (mut peers, _files) = start(&Memory::new(1));
-        let founders = (1..=3).map(|id| Member::voter(NodeId(id), ""));
-        let restored = Membership::new(HistoryId(7), 0, founders.collect()).expect("three members");
+        let initial_members = (1..=3).map(|id| Member::voter(NodeId(id), ""));
+        let restored =
+            Membership::new(HistoryId(7), 0, initial_members.collect()).expect("three members");
         assert_eq!(connect(&mut peers, 2, waiting(21), &restored), UP);
         peers.disconnected(NodeId(2));
-        assert_eq!(connect(&mut peers, 2, founder(20), &restored), LATER);
+        assert_eq!(connect(&mut peers, 2, initial_member(20), &restored), LATER);
     }
 
     #[test]
@@ -745,7 +774,7 @@ mod tests {
                 (None, false)
             };
             assert_eq!(
-                connect(&mut peers, id, founder(id.into()), &members()),
+                connect(&mut peers, id, initial_member(id.into()), &members()),
                 expected,
                 "node {id}"
             );
@@ -763,7 +792,7 @@ mod tests {
         let (mut peers, mut files) = start(&memory);
         for id in 2..400 {
             assert_eq!(
-                connect(&mut peers, id, founder(id.into()), &members()),
+                connect(&mut peers, id, initial_member(id.into()), &members()),
                 LATER
             );
             files.poll();
@@ -773,7 +802,10 @@ mod tests {
         drop((peers, files));
         let (mut peers, _files) = start(&memory);
         assert_eq!(peers.peers.len(), MAX_PEERS);
-        assert_eq!(connect(&mut peers, 2, founder(21), &members()), refused(2));
+        assert_eq!(
+            connect(&mut peers, 2, initial_member(21), &members()),
+            refused(2)
+        );
     }
 
     #[test]
@@ -781,7 +813,10 @@ mod tests {
         let memory = Memory::new(1);
         let (mut peers, mut files) = start(&memory);
         memory.fail_at(memory.steps(), storage::simulated::memory::Fault::Io);
-        assert_eq!(connect(&mut peers, 2, founder(20), &members()), LATER);
+        assert_eq!(
+            connect(&mut peers, 2, initial_member(20), &members()),
+            LATER
+        );
         files.poll();
         assert!(peers.take_recorded().is_err() && !peers.is_up(NodeId(2)));
     }

@@ -213,7 +213,7 @@ impl Admission {
         let cause = match cause {
             Cause::Replaced => ExclusionCause::OtherDirectory,
             Cause::Unwritten => ExclusionCause::NoCommands,
-            Cause::FoundedOver => ExclusionCause::FoundedOver,
+            Cause::BootstrappedOver => ExclusionCause::BootstrappedOver,
             Cause::SeatTaken => ExclusionCause::SeatTaken,
             Cause::Reset => ExclusionCause::Reset,
         };
@@ -326,7 +326,7 @@ impl Admission {
                 mismatch: Mismatch::Entry(index),
                 cause: ExclusionCause::Diverged,
             }),
-            Order::Yield { is_empty } => self.give_up_founding(tools, is_empty),
+            Order::Yield { is_empty } => self.give_up_bootstrapping(tools, is_empty),
         }
     }
 
@@ -343,7 +343,7 @@ impl Admission {
 
     /// Takes the answer of the consensus stage to `PeerEvent::Outranked`. The node gives up the
     /// bootstrap if its log is empty, and is excluded otherwise.
-    fn give_up_founding(&mut self, tools: &mut Tools<'_>, is_empty: bool) {
+    fn give_up_bootstrapping(&mut self, tools: &mut Tools<'_>, is_empty: bool) {
         let outranked = self.outranked.as_deref();
         let Outranked { reason, joins } =
             *outranked.expect("consensus yields only after `Outranked`");

@@ -94,7 +94,7 @@ pub(crate) enum Departure {
     /// request.
     Reset { history: HistoryId, token: Token },
     /// The empty node has found an existing group, and will wait to join it.
-    GivesUpFounding,
+    GivesUpBootstrapping,
 }
 
 /// The result of a review, which the consensus stage carries out.
@@ -158,7 +158,7 @@ pub(crate) struct Facts<'a> {
     /// Whether the peer is an empty voter of a restored group (`rules::is_empty_voter`).
     pub(crate) is_empty_voter: &'a dyn Fn(NodeId) -> bool,
     /// Whether the bootstrap cannot begin until this voter has connected.
-    pub(crate) awaits_founder: &'a dyn Fn(NodeId) -> bool,
+    pub(crate) awaits_initial_member: &'a dyn Fn(NodeId) -> bool,
     /// Whether this node refuses the peer, or the peer refuses this node.
     pub(crate) is_refused: &'a dyn Fn(NodeId) -> bool,
 }
@@ -398,7 +398,7 @@ impl LifeCycle {
     fn leave(&mut self) -> Option<Action> {
         Some(match self.leaving.take()?.departure {
             Departure::Reset { history, token } => Action::ResetMembers { history, token },
-            Departure::GivesUpFounding => {
+            Departure::GivesUpBootstrapping => {
                 self.flags.has_later_members = true;
                 self.own.has_joined = true;
                 Action::WaitToJoin

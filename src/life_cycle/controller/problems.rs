@@ -49,7 +49,7 @@ impl LifeCycle {
             (unfollowed(), u64::MAX)
         } else if let Some(text) = incomplete_restore(facts, group) {
             (Some(Problem::Note(text)), u64::MAX)
-        } else if let Some(text) = missing_founders(facts) {
+        } else if let Some(text) = missing_initial_members(facts) {
             if alarm_us <= now_us {
                 (Some(Problem::Note(text)), u64::MAX)
             } else {
@@ -138,11 +138,11 @@ fn incomplete_restore(facts: &Facts<'_>, group: &Group<'_>) -> Option<String> {
 }
 
 /// The advice if the bootstrap waits for voters.
-fn missing_founders(facts: &Facts<'_>) -> Option<String> {
+fn missing_initial_members(facts: &Facts<'_>) -> Option<String> {
     let ids = facts.members.members().iter().map(|one| one.id);
-    let missing = ids.filter(|id| (facts.awaits_founder)(*id));
+    let missing = ids.filter(|id| (facts.awaits_initial_member)(*id));
     let missing = Vec::from_iter(missing.map(|id| id.to_string()));
-    (!missing.is_empty()).then(|| advice::founding_waits(&missing.join(", ")))
+    (!missing.is_empty()).then(|| advice::bootstrap_waits(&missing.join(", ")))
 }
 
 /// Shows the problem in the status, and logs the problem if it is new.

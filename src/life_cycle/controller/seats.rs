@@ -49,7 +49,7 @@ impl Phase {
     fn of(facts: &Facts<'_>) -> Self {
         match facts.members.author() {
             None => Self::NoSeats,
-            Some(Author::Founders) if !facts.are_members_committed() => Self::Uncommitted,
+            Some(Author::InitialMembers) if !facts.are_members_committed() => Self::Uncommitted,
             Some(_) => Self::Seated,
         }
     }
@@ -153,7 +153,7 @@ impl LifeCycle {
     fn seated(&self, facts: &Facts<'_>) -> Option<Membership> {
         let members = &*facts.members;
         let author = members.author().unwrap_or(match members.index {
-            0 => Author::Founders,
+            0 => Author::InitialMembers,
             _ => Author::Administrator,
         });
         let ids = ids_of(members);

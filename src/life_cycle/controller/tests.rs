@@ -27,8 +27,8 @@ impl Node {
         Self::elected_among("1 2 3")
     }
 
-    fn elected_among(founders: &str) -> Self {
-        let members = members(0, founders);
+    fn elected_among(initial_members: &str) -> Self {
+        let members = members(0, initial_members);
         let start = Start {
             own: Own {
                 id: NodeId(1),
@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// The bootstrap is committed, and the record of node 3 is open.
-    fn founded() -> Self {
+    fn bootstrapped() -> Self {
         let mut node = Self::elected();
         node.write_seats();
         node.commit();
@@ -134,7 +134,7 @@ impl Node {
             published: &self.published,
             has_caught_up: &|_| true,
             is_empty_voter: &|_| false,
-            awaits_founder: &|_| false,
+            awaits_initial_member: &|_| false,
             is_refused: &|_| false,
         };
         call(&mut self.life_cycle, &facts)
@@ -188,8 +188,8 @@ fn proposals_and_commits_wait_for_the_first_seats() {
 }
 
 #[test]
-fn a_founded_group_has_no_timer_and_ignores_commits() {
-    let mut node = Node::founded();
+fn a_bootstrapped_group_has_no_timer_and_ignores_commits() {
+    let mut node = Node::bootstrapped();
     node.commit();
     assert!(!node.life_cycle.is_review_due());
     assert_eq!(node.life_cycle.deadline_us(), u64::MAX);
@@ -197,7 +197,7 @@ fn a_founded_group_has_no_timer_and_ignores_commits() {
 
 #[test]
 fn only_a_leader_acts_and_a_seat_goes_before_the_list() {
-    let mut node = Node::founded();
+    let mut node = Node::bootstrapped();
     node.set_lists("1 2");
     node.admit(NodeId(3));
     node.leads = false;
@@ -211,7 +211,7 @@ fn only_a_leader_acts_and_a_seat_goes_before_the_list() {
 
 #[test]
 fn a_refused_change_is_repeated_unless_it_is_impossible() {
-    let mut node = Node::founded();
+    let mut node = Node::bootstrapped();
     node.set_lists("1 2");
     let refused = node.review().expect("a majority has the list");
     assert_eq!(node.life_cycle.deadline_us(), 1);
@@ -228,7 +228,7 @@ fn a_node_leaves_only_when_both_rings_are_drained() {
     let mut node = Node::elected();
     node.leads = false;
     node.life_cycle
-        .on(Event::Leaving(Departure::GivesUpFounding));
+        .on(Event::Leaving(Departure::GivesUpBootstrapping));
     node.life_cycle.on(Event::SmallRingDrained);
     assert_eq!(node.review(), None);
     node.life_cycle.on(Event::BulkRingDrained);
@@ -237,8 +237,8 @@ fn a_node_leaves_only_when_both_rings_are_drained() {
 }
 
 #[test]
-fn no_address_is_confirmed_before_a_late_founder_has_its_seat() {
-    let mut node = Node::founded();
+fn no_address_is_confirmed_before_a_late_initial_member_has_its_seat() {
+    let mut node = Node::bootstrapped();
     node.announce(NodeId(3));
     assert_eq!(node.review(), None);
     node.admit(NodeId(3));
@@ -248,7 +248,7 @@ fn no_address_is_confirmed_before_a_late_founder_has_its_seat() {
 }
 
 #[test]
-fn late_founders_get_their_seats_together_if_the_quorum_needs_both() {
+fn late_initial_members_get_their_seats_together_if_the_quorum_needs_both() {
     let mut node = Node::elected_among("1 2 3 4 5");
     node.admit(NodeId(3));
     assert_eq!(node.write_seats(), [4, 5]);

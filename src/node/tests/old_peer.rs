@@ -74,7 +74,8 @@ impl Peer {
         self.net.flush();
     }
 
-    /// Opens the group as a founder that differs from node 1 only in its directory and its level.
+    /// Opens the group as an initial member that differs from node 1 only in its directory and its
+    /// level.
     fn announce(&mut self, number: u32, level: Level) {
         let theirs = self.theirs.expect("node 1 has announced").announcement;
         let announcement = Announcement {

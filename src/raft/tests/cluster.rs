@@ -45,7 +45,7 @@ pub(crate) struct Cluster {
     pub trace: Vec<String>,
     pub is_traced: bool,
     pub config: CoreConfig,
-    pub founding: Membership,
+    pub initial_membership: Membership,
     /// The memberships in entries, by the entry's index and id.
     memberships: BTreeMap<(u64, u64), Membership>,
     history: History,
@@ -53,9 +53,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the founders, and the `joining` nodes, which know no member.
-    pub(crate) fn new(founding: Membership, joining: &[u64], config: CoreConfig) -> Self {
-        let ids = founding
+    /// Starts the initial members, and the `joining` nodes, which know no member.
+    pub(crate) fn new(initial_membership: Membership, joining: &[u64], config: CoreConfig) -> Self {
+        let ids = initial_membership
             .members()
             .map(NodeId::to_u64)
             .chain(joining.iter().copied());
@@ -70,7 +70,7 @@ impl Cluster {
             trace: Vec::new(),
             is_traced: true,
             config,
-            founding,
+            initial_membership,
             memberships: BTreeMap::new(),
             history: History::default(),
             next_entry: 1,
@@ -128,11 +128,11 @@ impl Cluster {
     pub(crate) fn start_compacted(&mut self, id: u64, base: u64) {
         let mut config = self.config.clone();
         (config.id, config.seed) = (node_id(id), config.seed.wrapping_mul(31).wrapping_add(id));
-        let (is_founder, now_us) = (self.founding.has(node_id(id)), self.now_us);
+        let (is_initial_member, now_us) = (self.initial_membership.has(node_id(id)), self.now_us);
         let node = self.node_mut(id);
         assert!(node.core.is_none(), "{id} is already running");
         (node.log, node.commit) = (node.disk.log.clone(), base);
-        node.knows_founders = base > 0 || is_founder && node.since == 0;
+        node.knows_initial_members = base > 0 || is_initial_member && node.since == 0;
         let memberships = self.memberships_since(id, base);
         let node = self.node_mut(id);
         let initial = node.initial(base, memberships);
@@ -378,7 +378,8 @@ impl Cluster {
                     let log = node.disk.snapshot.clone();
                     assert_eq!((log.last(), log.term(index)), (index, term));
                     assert!(node.commit < index, "{id} installs an older snapshot");
-                    (node.log, node.commit, node.knows_founders) = (log.clone(), index, true);
+                    (node.log, node.commit, node.knows_initial_members) =
+                        (log.clone(), index, true);
                     node.disk.push(write, Write::Install(log));
                     assert_eq!(node.log.chain(index), self.committed.chain(index));
                 }
@@ -462,7 +463,7 @@ pub(crate) fn config() -> CoreConfig {
         max_inflight_messages: 4,
         max_inflight_bytes: 4000,
         disk_stall_us: 400_000,
-        founds_with_all: false,
+        bootstraps_with_all: false,
         lease_us: None,
         quiesce_after_us: u64::MAX,
     }

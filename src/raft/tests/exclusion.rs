@@ -25,9 +25,9 @@ fn initial(term: u64, excluded: bool) -> InitialState {
 }
 
 /// Node 1 of three.
-fn started(initial: InitialState, founds_with_all: bool) -> Core {
+fn started(initial: InitialState, bootstraps_with_all: bool) -> Core {
     let mut config = config();
-    (config.id, config.founds_with_all) = (NodeId(1), founds_with_all);
+    (config.id, config.bootstraps_with_all) = (NodeId(1), bootstraps_with_all);
     Core::new(config, initial, 0)
 }
 
@@ -251,7 +251,7 @@ fn a_node_that_starts_excluded_takes_no_part() {
 
 #[test]
 fn a_node_without_a_term_waits_for_its_peers() {
-    let of_founder = |pre| Message::Vote {
+    let of_initial_member = |pre| Message::Vote {
         term: 1,
         pre,
         last_index: 0,
@@ -264,30 +264,36 @@ fn a_node_without_a_term_waits_for_its_peers() {
     core.tick(1_000_000, &NoSizes);
     assert_eq!(sent(&mut core, 1_000_000), []);
     for pre in [true, false] {
-        assert_eq!(receive(&mut core, 1_000_000, 2, of_founder(pre)), []);
+        assert_eq!(receive(&mut core, 1_000_000, 2, of_initial_member(pre)), []);
     }
     assert_eq!((core.role(), core.term()), (Role::Follower, 0));
     core.peer_up(1_000_000, NodeId(3), &NoSizes);
-    assert_eq!(receive(&mut core, 1_000_000, 2, of_founder(true)), []);
-    assert_ne!(receive(&mut core, 1_025_000, 2, of_founder(true)), []);
+    assert_eq!(
+        receive(&mut core, 1_000_000, 2, of_initial_member(true)),
+        []
+    );
+    assert_ne!(
+        receive(&mut core, 1_025_000, 2, of_initial_member(true)),
+        []
+    );
     elect(&mut core, 2_000_000);
 
     let mut core = started(initial(0, false), true);
     core.tick(3_600_000_000, &NoSizes);
     assert_eq!(core.role(), Role::Follower, "no time ends the wait");
-    assert!(core.awaits_founder(NodeId(3)) && !core.awaits_founder(NodeId(1)));
+    assert!(core.awaits_initial_member(NodeId(3)) && !core.awaits_initial_member(NodeId(1)));
 
-    // A peer with history is no founder, and a founder is needed only once.
+    // A peer with history is not an initial member, and an initial member is needed only once.
     for has_history in [true, false] {
         let mut core = started(initial(0, false), true);
         core.set_has_history(NodeId(3), has_history);
         (2..=3).for_each(|id| core.peer_up(1, node_id(id), &NoSizes));
         core.peer_down(1_000_000, NodeId(3));
-        let replies = receive(&mut core, 1_000_000, 2, of_founder(true));
+        let replies = receive(&mut core, 1_000_000, 2, of_initial_member(true));
         assert_eq!(replies.is_empty(), has_history);
     }
 
-    // A group that has begun needs its vote, and no further founder.
+    // A group that has begun needs its vote, and no further initial member.
     let mut core = started(initial(0, false), true);
     core.peer_up(1, NodeId(2), &NoSizes);
     assert_ne!(receive(&mut core, 1_000_000, 2, vote(10, true)), []);
@@ -317,7 +323,7 @@ fn a_node_that_waits_to_join_notes_that_a_peer_is_back() {
 }
 
 #[test]
-fn a_founder_that_was_removed_before_its_first_entry_is_told() {
+fn an_initial_member_that_was_removed_before_its_first_entry_is_told() {
     let asks = |core: &mut Core| {
         core.tick(10_000_000, &NoSizes);
         !sent(core, 10_000_000).is_empty()

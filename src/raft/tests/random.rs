@@ -59,10 +59,10 @@ fn world(seed: u64, is_traced: bool) -> World {
         7 => (3, vec![], vec![4]),
         _ => (3, vec![], vec![]),
     };
-    let mut founding = Membership::of_voters(ids(1..=voters));
-    (founding.outgoing, founding.learners) = (ids(outgoing), ids(learners));
+    let mut initial_membership = Membership::of_voters(ids(1..=voters));
+    (initial_membership.outgoing, initial_membership.learners) = (ids(outgoing), ids(learners));
     let has_changes = seed / 10 % 2 == 1;
-    let last = founding
+    let last = initial_membership
         .members()
         .max()
         .expect("a group has members")
@@ -79,7 +79,7 @@ fn world(seed: u64, is_traced: bool) -> World {
         lease_us: (rng.below(3) == 0).then(|| lease_duration_us(ELECTION_US, 0)),
         ..config()
     };
-    let mut cluster = Cluster::new(founding, &joining, config);
+    let mut cluster = Cluster::new(initial_membership, &joining, config);
     (cluster.is_traced, cluster.trace) = (is_traced, Vec::new());
     let mut world = World::new(cluster, has_changes, rng);
     // The second start gives each node a clock of its own.

@@ -9,13 +9,13 @@ use crate::error::StartError;
 use crate::flow::links::handoff::peer_files::SetGeneration;
 use crate::wire::presence::MAX_GENERATION;
 
-/// Checks the `wanted` generation against the host's record, and records a new one. `founds`:
+/// Checks the `wanted` generation against the host's record, and records a new one. `bootstraps`:
 /// without a directory, the group begins here.
 pub(crate) fn begin(
     host: &HostDirectory,
     group: u32,
     wanted: Option<u16>,
-    founds: bool,
+    bootstraps: bool,
 ) -> Result<u16, StartError> {
     let recorded = host.generation(group)?;
     let generation = recorded.number;
@@ -34,7 +34,10 @@ pub(crate) fn begin(
              group has a later generation elsewhere, delete it here (Host::delete_group)"
         ));
     }
-    if !exists && recorded.was_deleted && (wanted < generation || wanted == generation && founds) {
+    if !exists
+        && recorded.was_deleted
+        && (wanted < generation || wanted == generation && bootstraps)
+    {
         return Err(StartError::GroupDeleted { group, generation });
     }
     if wanted < generation {

@@ -28,8 +28,9 @@ pub(in crate::runtime) fn open_log(
     options.max_record_bytes = config.group.max_entry_bytes;
     options.machine = machine;
     options.created_us = clock.unix_us();
-    let founding = config.group.founding_membership();
-    options.founding = (!founding.members().is_empty()).then_some(founding);
+    let initial_membership = config.group.initial_membership();
+    options.initial_membership =
+        (!initial_membership.members().is_empty()).then_some(initial_membership);
     options.replaces = config.group.rejoin_with_empty_dir;
     options.sync = config.host.flush != Flush::Never;
     options.on_complete = Some(Arc::new(move || append.wake()));

@@ -1,5 +1,5 @@
-//! Interprets the list of members at a start: whether an empty directory founds a group with it,
-//! and what it asks of a group that exists (`life_cycle`).
+//! Interprets the list of members at a start: whether an empty directory bootstraps a group with
+//! it, and what it asks of a group that exists (`life_cycle`).
 
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) struct HostCluster {
 
 /// Opens a log by `open`, which gets the id of the cluster. A directory that has never had an entry
 /// is not bound by the list with which it was created, which may have had a typing error: with
-/// another list it founds the group of that one.
+/// another list it bootstraps the group of that one.
 pub(crate) fn open_log<D: Dir>(
     config: &Config,
     cluster: HostCluster,
@@ -44,11 +44,14 @@ pub(crate) fn open_log<D: Dir>(
     {
         return Ok((log, recovered));
     }
-    let founding = config.group.founding_membership();
-    let has_other_list = match (&recovered.founding, files.creation()?.gave_up_with) {
-        (_, Some(list)) => list != list_number(&founding),
+    let initial_membership = config.group.initial_membership();
+    let has_other_list = match (
+        &recovered.initial_membership,
+        files.creation()?.gave_up_with,
+    ) {
+        (_, Some(list)) => list != list_number(&initial_membership),
         (Some(own), None) => {
-            config.group.follow_list && recovered.data_loss.is_none() && *own != founding
+            config.group.follow_list && recovered.data_loss.is_none() && *own != initial_membership
         }
         (None, None) => false,
     };
@@ -61,7 +64,7 @@ pub(crate) fn open_log<D: Dir>(
         config.unnamed_cluster_id()
     };
     peers.reset(HistoryId::NONE)?;
-    files.found_anew(cluster_id, founding)?;
+    files.bootstrap_anew(cluster_id, initial_membership)?;
     drop((log, files, peers));
     open(cluster_id)
 }
@@ -94,11 +97,12 @@ fn history_of<D: Dir>(log: &Log<D>, recovered: &Recovered, has_commands: bool) -
             is_tentative: false,
         },
         Some(members) => {
-            let is_as_founded = members.index == 0 || members.author() == Some(Author::Founders);
-            let is_founder = recovered.founding.is_some();
+            let has_initial_members =
+                members.index == 0 || members.author() == Some(Author::InitialMembers);
+            let is_initial_member = recovered.initial_membership.is_some();
             History {
                 id: members.history,
-                is_tentative: is_founder && is_as_founded && !has_commands,
+                is_tentative: is_initial_member && has_initial_members && !has_commands,
             }
         }
     }
@@ -120,7 +124,7 @@ impl MemberStart {
         let files = log.life_cycle_files();
         let creation = files.creation()?;
         let created_us = creation.created_us;
-        let list = config.group.founding_membership();
+        let list = config.group.initial_membership();
         let follows = config.group.follow_list && !list.members().is_empty();
         let settled = recovered.memberships().filter(|one| !one.joint);
         let members = settled.last().cloned().unwrap_or_default();
@@ -210,9 +214,9 @@ fn as_list(members: &Membership) -> Membership {
     list
 }
 
-fn as_last_list(founders: &Membership) -> StartList {
+fn as_last_list(initial_members: &Membership) -> StartList {
     let mut last = StartList::default();
-    (last.list, last.members) = (as_list(founders), founders.clone());
+    (last.list, last.members) = (as_list(initial_members), initial_members.clone());
     last
 }
 

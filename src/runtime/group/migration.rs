@@ -1,8 +1,8 @@
 //! Migrates the directory of a group that c85b340 wrote, before its log opens.
 //!
 //! c85b340 stored no members. But its cluster's id was a hash of the list, so that id proves that
-//! the start has the same list. With another one, nodes would record different founders, or count
-//! other majorities than those that acknowledged the log.
+//! the start has the same list. With another one, nodes would record different initial members, or
+//! count other majorities than those that acknowledged the log.
 
 use storage::{Dir, Disk, MachineFormat, migration};
 
@@ -41,8 +41,8 @@ pub(in crate::runtime) fn migrate(
         kind: machine.kind,
         ..MachineFormat::default()
     };
-    let founding = config.group.founding_membership();
+    let initial_membership = config.group.initial_membership();
     // Not through the journal, and with the lock that a running c85b340 holds.
-    migration::migrate(&Disk::new(path), cluster_id, &founding, machine)?;
+    migration::migrate(&Disk::new(path), cluster_id, &initial_membership, machine)?;
     Ok(())
 }

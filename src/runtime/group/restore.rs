@@ -175,8 +175,8 @@ pub(crate) fn restore_state<D: Dir>(
         return Err(StartError::StateAheadOfLog { applied, last });
     }
     let replaces = replaces_lost_directory(recovered);
-    // Giving up founding forgets the peers and the loss.
-    let waits_to_join = recovered.founding.is_none() && last == 0;
+    // Giving up bootstrapping forgets the peers and the loss.
+    let waits_to_join = recovered.initial_membership.is_none() && last == 0;
     let rejoins = replaces || waits_to_join && log.life_cycle_files().creation()?.replaces;
     let restores_again = !rejoins && is_at_backup(opened.last, log, recovered);
     for entry in [opened.last, opened.resumes] {

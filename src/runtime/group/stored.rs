@@ -82,7 +82,7 @@ pub(crate) fn renumber(config: &Config) -> Result<(), StartError> {
         } else {
             without_entries(config)
         };
-        let host = HostDirectory::open_to_found(Disk::new(&config.host.data_dir), &identity)?;
+        let host = HostDirectory::open_to_bootstrap(Disk::new(&config.host.data_dir), &identity)?;
         if former.exists() {
             restore(config, &host, &former)?;
         }
@@ -217,7 +217,7 @@ fn restore(config: &Config, host: &HostDirectory, former: &Path) -> Result<(), S
     options.max_record_bytes = group.max_entry_bytes;
     let new = NewGroup {
         group_id: group.id,
-        founding: group.membership_from_backup(backup.digest),
+        initial_membership: group.membership_from_backup(backup.digest),
         // The whole log is taken over, so no term or session is lost.
         term_step: 0,
         ends_sessions: false,

@@ -1,4 +1,4 @@
-//! The steps that scenarios consist of: founding, calls of an operator, loads and faults.
+//! The steps that scenarios consist of: bootstrap, calls of an operator, loads and faults.
 
 use std::fmt::Display;
 use std::time::Duration;

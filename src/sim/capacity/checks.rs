@@ -29,9 +29,9 @@ pub(super) struct CheckedGroup {
 }
 
 impl CheckedGroup {
-    pub(super) fn new(hosts: usize, founders: usize) -> Self {
+    pub(super) fn new(hosts: usize, initial_members: usize) -> Self {
         Self {
-            checks: RaftChecks::new(founders),
+            checks: RaftChecks::new(initial_members),
             nodes: vec![SeenNode::default(); hosts],
         }
     }
@@ -155,9 +155,9 @@ impl Testbed<'_> {
             .sum()
     }
 
-    /// A full link is no fault, so the leaders must be those of the founding.
+    /// A full link is no fault, so the leaders must be those of the bootstrap.
     pub(super) fn check_no_election(&self) -> CheckResult {
-        match self.terms() - self.founding_terms {
+        match self.terms() - self.initial_terms {
             0 => Ok(()),
             count => violation(COMMITS, format!("{count} new terms without a fault")),
         }

@@ -86,7 +86,7 @@ fn expected_of_spell(cause: Cause, wait_us: u64) -> Expected {
 
 impl Testbed<'_> {
     pub(super) fn leaders(&mut self) -> CheckResult {
-        for host in self.plan.founders..self.plan.hosts {
+        for host in self.plan.initial_members..self.plan.hosts {
             let new = Member::learner(NodeId(host as u32 + 1), format!("n{}:1", host + 1));
             self.change_all(|members| members.push(new.clone()))?;
             self.run_for(ELECTION_US)?;
@@ -114,7 +114,7 @@ impl Testbed<'_> {
         })?;
         let series = [0].into_iter().chain(REPEAT_TIMEOUTS).chain([0]);
         for wait_us in series.map(|timeouts| timeouts * ELECTION_US) {
-            if wait_us == 0 && self.terms() > self.founding_terms {
+            if wait_us == 0 && self.terms() > self.initial_terms {
                 self.run_for(10 * REPEAT_TIMEOUTS[5] * ELECTION_US)?;
             }
             self.run_for(TRIAL_US)?;

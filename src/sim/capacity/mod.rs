@@ -1,9 +1,9 @@
 //! A testbed: a simulated cluster whose links, disks and state machines have capacities. It is the
 //! third kind of simulated run, about progress, and has the default timeouts.
 //!
-//! A run founds a cluster on fast links, with all leaders on the first server, and then plays one
-//! scenario. The checks judge by the clients' answers, the frames on the links and the faults that
-//! the run has injected, never by a node's own measure of its progress. A node's report, such
+//! A run bootstraps a cluster on fast links, with all leaders on the first server, and then plays
+//! one scenario. The checks judge by the clients' answers, the frames on the links and the faults
+//! that the run has injected, never by a node's own measure of its progress. A node's report, such
 //! as its health, is compared with those facts, and excuses nothing.
 //!
 //! | file | what |
@@ -89,7 +89,7 @@ struct Testbed<'a> {
     network: SimNetwork,
     clients: Clients,
     /// [`Testbed::terms`] when the scenario begins.
-    founding_terms: u64,
+    initial_terms: u64,
     counts: Counts,
     trace: Trace<'a>,
     rng: Rng,
@@ -173,14 +173,14 @@ impl<'a> Testbed<'a> {
             steps: 0,
             standstill: Standstill::default(),
             raft: (0..plan.groups)
-                .map(|_| CheckedGroup::new(plan.hosts, plan.founders))
+                .map(|_| CheckedGroup::new(plan.hosts, plan.initial_members))
                 .collect(),
             most_steps: options.steps.unwrap_or(u64::MAX),
             number: HostNumber::next(),
             servers: (0..plan.hosts).map(server).collect(),
             network,
             clients: Clients::new(rng.fork()),
-            founding_terms: 0,
+            initial_terms: 0,
             counts,
             trace: Trace::new(listener, plan.groups),
             rng,
@@ -190,7 +190,7 @@ impl<'a> Testbed<'a> {
     fn run_whole(&mut self) -> CheckResult {
         trace!(self, "{:?}", self.plan);
         self.found()?;
-        self.founding_terms = self.terms();
+        self.initial_terms = self.terms();
         match self.plan.scenario {
             Scenario::Snapshot => self.snapshot(),
             Scenario::CatchUp => self.catch_up(),

@@ -92,7 +92,7 @@ pub(super) fn scenario_of(seed: u64) -> (Scenario, &'static str) {
     }
 }
 
-/// A link within a rack. Every cluster is founded on such links.
+/// A link within a rack. Every cluster is bootstrapped on such links.
 pub(super) const NEAR: LinkSpeed = LinkSpeed {
     bytes_per_second: 1_250_000_000,
     round_trip_us: 200,
@@ -107,7 +107,7 @@ pub(super) struct Plan {
     pub(super) scenario: Scenario,
     pub(super) hosts: usize,
     /// The later hosts wait to join.
-    pub(super) founders: usize,
+    pub(super) initial_members: usize,
     pub(super) groups: usize,
     pub(super) has_leases: bool,
     pub(super) has_own_apply_threads: bool,
@@ -206,7 +206,7 @@ impl Plan {
         Self {
             scenario,
             hosts,
-            founders: hosts - usize::from(scenario == Leaders && rng.chance(600_000)),
+            initial_members: hosts - usize::from(scenario == Leaders && rng.chance(600_000)),
             groups,
             has_leases: scenario == Leaders && rng.chance(400_000),
             link: LinkSpeed {
@@ -232,7 +232,7 @@ impl Plan {
         Self {
             scenario,
             hosts: 3,
-            founders: 3,
+            initial_members: 3,
             has_leases: false,
             has_own_apply_threads: false,
             groups: 1,
@@ -254,7 +254,7 @@ impl Plan {
         let plan = Self {
             scenario: Scenario::ManyGroups(shared),
             hosts: 3,
-            founders: 3,
+            initial_members: 3,
             has_leases: false,
             has_own_apply_threads: false,
             groups: shared.groups,
@@ -303,12 +303,12 @@ impl Plan {
         let members = (1..=self.hosts as u32).map(member).collect();
         let mut config = Config::new(NodeId(at.host as u32 + 1), "simulated", members);
         config.group.id = at.group as u32 + 1;
-        let founders = if at.host < self.founders {
-            self.founders
+        let initial_members = if at.host < self.initial_members {
+            self.initial_members
         } else {
             0
         };
-        config.group.members.truncate(founders);
+        config.group.members.truncate(initial_members);
         config.group.own_apply_thread = self.has_own_apply_threads;
         config.group.lease = self
             .has_leases

@@ -196,11 +196,11 @@ impl SessionClients {
     }
 
     fn draw_limits(&self, rng: &mut Rng) -> SessionLimits {
-        let founded = self.workload.limits;
-        founded
+        let initial = self.workload.limits;
+        initial
             .with_sessions(rng.pick(&[1, 3, 16]))
-            .with_window(rng.pick(&[founded.window, 1, 4]))
-            .with_kept_bytes(rng.pick(&[founded.kept_bytes, 0, 1_000]))
+            .with_window(rng.pick(&[initial.window, 1, 4]))
+            .with_kept_bytes(rng.pick(&[initial.kept_bytes, 0, 1_000]))
     }
 
     /// Creates a command of this session, called as `(op, call, floor)`. If the window is full,

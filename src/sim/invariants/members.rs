@@ -22,10 +22,10 @@ use crate::types::NodeId;
 /// An entry, by its index and term.
 pub(crate) type EntryId = (u64, u64);
 
-/// The members that founded a group, and those in entries that any node has written.
+/// The members that bootstrapped a group, and those in entries that any node has written.
 #[derive(Debug)]
 pub(crate) struct KnownMembers {
-    founding: Membership,
+    initial_membership: Membership,
     by_entry: BTreeMap<EntryId, (Membership, storage::Membership)>,
     /// The entry by which a node went on alone last.
     reset: Option<EntryId>,
@@ -48,9 +48,9 @@ pub(crate) enum ChangeKind {
 }
 
 impl KnownMembers {
-    pub(crate) fn new(founding: Membership) -> Self {
+    pub(crate) fn new(initial_membership: Membership) -> Self {
         Self {
-            founding,
+            initial_membership,
             by_entry: BTreeMap::new(),
             reset: None,
         }
@@ -67,7 +67,7 @@ impl KnownMembers {
     }
 
     /// No entry has ever changed the members.
-    pub(crate) fn is_as_founded(&self) -> bool {
+    pub(crate) fn has_initial_members(&self) -> bool {
         self.by_entry
             .values()
             .all(|(_, stored)| public_index(stored) == 0)
@@ -110,7 +110,9 @@ impl KnownMembers {
     fn latest(&self, upto: u64, is_it: impl Fn(EntryId) -> bool) -> (u64, &Membership) {
         let mut latest_first = self.by_entry.range(..=(upto, u64::MAX)).rev();
         let found = latest_first.find(|(at, _)| is_it(**at));
-        found.map_or((0, &self.founding), |(at, (members, _))| (at.0, members))
+        found.map_or((0, &self.initial_membership), |(at, (members, _))| {
+            (at.0, members)
+        })
     }
 
     /// The committed members, and those of later entries. All of them may be in force on some node.

@@ -45,9 +45,9 @@ pub(crate) struct Findings {
 }
 
 impl RaftChecks {
-    /// The history of a group that the nodes 1 to `founders` found.
-    pub(crate) fn new(founders: usize) -> Self {
-        let members = Membership::of_voters((1..=founders as u32).map(NodeId).collect());
+    /// The history of a group that the nodes 1 to `initial_members` found.
+    pub(crate) fn new(initial_members: usize) -> Self {
+        let members = Membership::of_voters((1..=initial_members as u32).map(NodeId).collect());
         Self::after((0, 0), members)
     }
 

@@ -79,8 +79,9 @@ pub(crate) fn options(config: &Config, created_us: u64) -> storage::Options {
     let mut options = storage::Options::default();
     options.segment_bytes = config.group.segment_bytes;
     options.max_record_bytes = config.group.max_entry_bytes;
-    let founding = config.group.founding_membership();
-    options.founding = (!founding.members().is_empty()).then_some(founding);
+    let initial_membership = config.group.initial_membership();
+    options.initial_membership =
+        (!initial_membership.members().is_empty()).then_some(initial_membership);
     options.replaces = config.group.rejoin_with_empty_dir;
     options.created_us = created_us;
     options

@@ -15,7 +15,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | a state of a node | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | an answer | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | a directory leaves a history | none |
-//! | *an empty majority serves no empty state*: a group is founded only after each of its voters has run without data | a group is founded | a site without `found_with_all` |
+//! | *an empty majority serves no empty state*: a group is bootstrapped only after each of its voters has run without data | a group is bootstrapped | a site without `found_with_all` |
 //! | *nodes that serve agree*: all members have the same state | a member of a site that is right | a member that the digests stop during the check |
 //! | *no healthy node is excluded*: each exclusion has its cause | an exclusion | none |
 //! | *no fault without a cause* | a poll with work | a disk whose power is about to fail; digests that differ after a rollback |
@@ -39,7 +39,7 @@
 //! | a copy or the old machine of an only voter | it elects itself |
 //! | an old machine that boots before the new address is confirmed | no peer can tell it from the moved node |
 //! | a copy that announces another address than its own, or whose seat has no confirmed address | no peer can tell it from the original |
-//! | an empty clone of an only voter | it would found a group of its own |
+//! | an empty clone of an only voter | it would bootstrap a group of its own |
 //!
 //! The operator starts a copy, leaves a machine behind, or skips a command only while all members
 //! run, hold their seats and have the same members. The skipped entry is one that no run reaches.
@@ -61,7 +61,7 @@ use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Status};
 use crate::types::Member;
 
-/// Time without faults in which a site has done what it does by itself: a start, a founding, and a
+/// Time without faults in which a site has done what it does by itself: a start, a bootstrap, and a
 /// few elections.
 const SETTLES_US: u64 = 3_000_000;
 /// A site that is not right is looked at again after so long.
@@ -70,11 +70,11 @@ const PROBE_US: u64 = 4 * ELECTION_US;
 /// After each poll.
 impl Site<'_> {
     pub(super) fn observe(&mut self, at: usize) -> CheckResult {
-        self.check_founding(at)?;
+        self.check_bootstrap(at)?;
         let running = self.servers[at].running.as_mut().expect("it runs");
         let shared = running.process.shared.clone();
-        // A node that joins may get entries before it has recorded its group, and a founder that
-        // has restarted before the seats.
+        // A node that joins may get entries before it has recorded its group, and an initial member
+        // that has restarted before the seats.
         let is_undrawn =
             shared.life_cycle.flags().is_tentative && shared.report.members.get().index == 0;
         if running.history_id().is_some() && !is_undrawn {
@@ -111,9 +111,9 @@ impl Site<'_> {
         }
     }
 
-    /// A leader that writes entry 1 founds a group. Each of its voters must have run without data
-    /// since the first of the directories without a history did.
-    fn check_founding(&mut self, at: usize) -> CheckResult {
+    /// A leader that writes entry 1 bootstraps a group. Each of its voters must have run without
+    /// data since the first of the directories without a history did.
+    fn check_bootstrap(&mut self, at: usize) -> CheckResult {
         let server = &mut self.servers[at];
         server.dir.first_run_us = server.dir.first_run_us.min(self.now_us);
         if (server.dir.history).is_none_or(|it| !self.histories[it].is_written) {
@@ -123,13 +123,16 @@ impl Site<'_> {
             self.servers[at].process(),
             self.servers[at].dir.history.is_none(),
         );
-        let founds = is_new && process.core().is_leader() && process.core().term_start() == 1;
-        if !founds {
+        let bootstraps = is_new && process.core().is_leader() && process.core().term_start() == 1;
+        if !bootstraps {
             return Ok(());
         }
         let members = process.shared.report.members.get();
         let is_exempt = !self.plan.config.group.found_with_all;
-        if self.founders.insert(self.servers[at].dir.incarnation) {
+        if self
+            .initial_members
+            .insert(self.servers[at].dir.incarnation)
+        {
             self.counts.add_occasion(names::NO_EMPTY_STATE, is_exempt);
         }
         if is_exempt {

@@ -1,6 +1,6 @@
 //! The histories of a site. A history is a log from its first entry on, as one group continues it.
-//! Empty directories that found a group begin a new one; so does a restored backup, and a reset of
-//! the members.
+//! Empty directories that bootstrap a group begin a new one; so does a restored backup, and a reset
+//! of the members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::types::{Index, Member, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Begin {
-    Founded,
+    Bootstrapped,
     Restored,
     Reset,
 }
@@ -93,11 +93,11 @@ impl Site<'_> {
         } else if self.histories.iter().any(|one| one.key.0 == genesis) {
             Begin::Reset
         } else {
-            Begin::Founded
+            Begin::Bootstrapped
         };
         let number = self.histories.len();
         trace!(self, "s{at} begins history {number}: {begin:?}");
-        if number > 0 && begin == Begin::Founded && at < OWN {
+        if number > 0 && begin == Begin::Bootstrapped && at < OWN {
             self.counts.add("path: second history founded");
         }
         self.histories.push(History {

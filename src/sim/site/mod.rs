@@ -184,8 +184,8 @@ struct Site<'a> {
     checked: Vec<CheckedHistory>,
     /// Server and incarnation of every directory that has run.
     directories: BTreeSet<(usize, Incarnation)>,
-    /// The incarnations of those whose node has founded a group.
-    founders: BTreeSet<Incarnation>,
+    /// The incarnations of those whose node has bootstrapped a group.
+    initial_members: BTreeSet<Incarnation>,
     /// The incarnations of those whose node has stopped for its digest.
     diverged: BTreeSet<Incarnation>,
     /// By server: the history from which it has answered during the last probe.
@@ -269,7 +269,7 @@ impl<'a> Site<'a> {
             histories: Vec::new(),
             checked: Vec::new(),
             directories: BTreeSet::new(),
-            founders: BTreeSet::new(),
+            initial_members: BTreeSet::new(),
             diverged: BTreeSet::new(),
             served: Vec::new(),
             restored: BTreeSet::new(),
@@ -351,7 +351,7 @@ impl<'a> Site<'a> {
     }
 
     /// The time between two steps of the operator: none, or enough for an election, or for a
-    /// founding.
+    /// bootstrap.
     fn pause(&mut self) -> CheckResult {
         let mean_us = self.rng.pick(&[1_000, 100_000, 400_000, 1_500_000]);
         let pause_us = self.rng.around(mean_us);

@@ -107,11 +107,11 @@ impl Site<'_> {
     pub(super) fn found(&mut self) -> Result<Conduct, Violation> {
         self.wanted = (0..self.rng.pick(&[1, 1, 3, 3, 3, 5])).collect();
         self.is_calm = false;
-        let (mut founders, list) = (self.shuffled(&self.wanted.clone()), self.wanted_list());
+        let (mut initial_members, list) = (self.shuffled(&self.wanted.clone()), self.wanted_list());
         let is_proper = self.rng.chance(850_000);
         if !is_proper {
             self.counts.add("operator: a founder has another list");
-            let at = founders.pop().expect("there is one");
+            let at = initial_members.pop().expect("there is one");
             let other = if self.rng.chance(500_000) {
                 vec![self.servers[at].line()]
             } else {
@@ -119,7 +119,7 @@ impl Site<'_> {
             };
             self.restart_all(&[at], &other)?;
         }
-        self.restart_all(&founders, &list)?;
+        self.restart_all(&initial_members, &list)?;
         Ok(Conduct::of(is_proper, false))
     }
 
@@ -328,7 +328,7 @@ impl Site<'_> {
         is_proper &= 2 * leaving.len() < before.len();
         let mut order = self.shuffled(&next);
         if is_careful {
-            // Empty nodes that reach nobody with history would found a cluster.
+            // Empty nodes that reach nobody with history would bootstrap a cluster.
             order.sort_by_key(|at| !before.contains(at));
             is_proper &= !self.plan.has_faults
                 || 2 * (next.len() + leaving.len() - before.len()) <= next.len();
@@ -347,10 +347,10 @@ impl Site<'_> {
         let staying = order.iter().take_while(|at| before.contains(at)).count();
         let (first, rest) = order.split_at(staying);
         self.restart_all(first, &list)?;
-        // An empty majority that does not wait for all voters would found a cluster during a slow
-        // start.
-        let may_found = !self.plan.config.group.found_with_all && 2 * rest.len() > next.len();
-        if is_proper && may_found && first.iter().any(|at| self.status(*at).is_none()) {
+        // An empty majority that does not wait for all voters would bootstrap a cluster during a
+        // slow start.
+        let may_bootstrap = !self.plan.config.group.found_with_all && 2 * rest.len() > next.len();
+        if is_proper && may_bootstrap && first.iter().any(|at| self.status(*at).is_none()) {
             self.run_for(MAX_SLOW_START_US)?;
         }
         self.restart_all(rest, &list)?;

@@ -17,7 +17,7 @@
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 //! | a wrong address has stopped the cluster beside, and is corrected | empties its nodes that have joined the site's group, and resumes the others |
 //! | a node beside stays out of its group, where an empty node of the site has taken its open seat | removes it, lets it join, and adds it |
-//! | the empty nodes beside have met the site before their founding, and wait to join it | empties all of them |
+//! | the empty nodes beside have met the site before their bootstrap, and wait to join it | empties all of them |
 //! | an empty node beside has joined the site's group through a reused address, and its own cluster serves and refuses it | empties its directory |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
 //! | there is no leader, and the only members left have missed later changes of the members | resets the members on one of them |
@@ -40,10 +40,10 @@ use crate::types::{Member, NodeId};
 const MAX_ATTEMPTS: usize = 10;
 
 /// The remedies that give up a cluster. A repair with one of them counts as exempt.
-const LAST_RESORTS: [&str; 3] = [BESIDE_STOPPED, BESIDE_FOUNDED_ANEW, FOUNDED_ANEW];
+const LAST_RESORTS: [&str; 3] = [BESIDE_STOPPED, BESIDE_BOOTSTRAPPED_ANEW, BOOTSTRAPPED_ANEW];
 const BESIDE_STOPPED: &str = "remedy: cluster with the same name stopped";
-const BESIDE_FOUNDED_ANEW: &str = "remedy: cluster beside founded anew";
-const FOUNDED_ANEW: &str = "remedy: founded anew";
+const BESIDE_BOOTSTRAPPED_ANEW: &str = "remedy: cluster beside founded anew";
+const BOOTSTRAPPED_ANEW: &str = "remedy: founded anew";
 
 /// Whether a remedy has applied.
 pub(super) type Applied = Result<bool, Violation>;
@@ -79,7 +79,7 @@ impl Site<'_> {
                 || self.empty_outsiders()?
                 || self.correct_leaving_lists()?
                 || self.reset_outdated_members()?
-                || self.refound_beside()?
+                || self.bootstrap_beside_anew()?
                 || self.rejoin_beside()?
                 || self.empty_strays(&[])?
                 || self.reset_after_moves()?;
@@ -207,7 +207,7 @@ impl Site<'_> {
         Ok(has_applied)
     }
 
-    fn refound_beside(&mut self) -> Applied {
+    fn bootstrap_beside_anew(&mut self) -> Applied {
         let beside =
             Vec::from_iter((OWN..self.servers.len()).filter(|at| self.servers[*at].is_on()));
         let mut histories = beside.iter().filter_map(|at| self.servers[*at].dir.history);
@@ -218,7 +218,7 @@ impl Site<'_> {
         for &at in &beside {
             self.restart_all(&[at], &self.servers[at].list.clone())?;
         }
-        Ok(self.remedy(BESIDE_FOUNDED_ANEW, &beside))
+        Ok(self.remedy(BESIDE_BOOTSTRAPPED_ANEW, &beside))
     }
 
     /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts
@@ -283,7 +283,7 @@ impl Site<'_> {
             // Nothing is left: the operator begins anew, or restores a backup.
             let is_used = |at: &usize| self.servers[*at].is_on() || self.wanted.contains(at);
             let all: Vec<usize> = (0..OWN).filter(is_used).collect();
-            self.remedy(FOUNDED_ANEW, &all);
+            self.remedy(BOOTSTRAPPED_ANEW, &all);
             return self.empty_all(&all).map(|()| true);
         };
         let kept = self.status(kept_at).expect("it runs");
@@ -298,7 +298,8 @@ impl Site<'_> {
                 return false;
             };
             let is_member = kept.members.list.iter().any(|one| one.id == status.id);
-            // A founder that has not seen the seats yet has only the low half of the number.
+            // An initial member that has not seen the seats yet has only the low half of the
+            // number.
             let is_late = status.applied == 0
                 && HistoryId(status.founding).has_same_list(HistoryId(kept.founding));
             let has_no_other = is_late || [0, kept.founding].contains(&status.founding);
@@ -487,8 +488,8 @@ impl Site<'_> {
         self.remedy("remedy: members set", &[leader.id.0 as usize - 1]);
         let history = self.kept().map(|kept| kept.0);
         if !self.plan.follows && leader.members.index == 0 && leader.members.list == list {
-            // A founder was created with a wrong address. Any change puts the leader's members into
-            // the log.
+            // An initial member was created with a wrong address. Any change puts the leader's
+            // members into the log.
             return self.toggle_priority(history, leader.id).map(|()| true);
         }
         // A change is refused while a member has the address of a new node.

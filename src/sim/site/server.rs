@@ -442,16 +442,16 @@ impl Site<'_> {
         let cluster = named.unwrap_or(config.unnamed_cluster_id());
         let mut dir = Directory::empty(self.rng.next());
         let digest = crate::sim::rng::digest(&backup.state);
-        let founding = config.group.membership_from_backup(digest);
+        let initial_membership = config.group.membership_from_backup(digest);
         let created_us = NodeClock::new(self.now_us, TRUE_RATE, 0).unix_us();
         let mut options = disk::options(&config, created_us);
-        options.founding = Some(founding.clone());
+        options.initial_membership = Some(initial_membership.clone());
         let id = config.host.id;
         let (mut log, _) = storage::Log::open(dir.disk.clone(), options, cluster, 0, id)?;
-        self.note_restore(founding.history);
-        dir.members = Arc::new(founding.clone());
+        self.note_restore(initial_membership.history);
+        dir.members = Arc::new(initial_membership.clone());
         let meta = storage::SnapshotMeta {
-            membership: founding,
+            membership: initial_membership,
             ..backup.meta.clone()
         };
         let mut file = log.snapshots().create(&meta)?;

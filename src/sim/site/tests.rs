@@ -96,7 +96,7 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
 
-/// The first leader stops at a meeting, and the other founders go on and settle the group.
+/// The first leader stops at a meeting, and the other initial members go on and settle the group.
 #[test]
 fn a_node_that_stopped_before_its_group_was_settled_is_no_part_of_a_majority() {
     let counts = passes(8_600_015).counts;
@@ -121,7 +121,7 @@ fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_
     site.servers[OWN].address = std::mem::replace(&mut site.servers[0].address, "s0:2".into());
     let beside = [OWN, OWN + 1, OWN + 2];
     let list = beside.map(|at| site.servers[at].line());
-    // The new cluster is founded without the node, which then meets the former one first.
+    // The new cluster is bootstrapped without the node, which then meets the former one first.
     site.restart_all(&beside[1..], &list)?;
     site.run_for(5_000_000)?;
     site.network.state().partition(0b110 << OWN);
@@ -357,7 +357,7 @@ fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> C
     (0..3).try_for_each(|at| site.stop(at))?;
     site.servers[stray].address = std::mem::replace(&mut site.servers[1].address, "s1:2".into());
     let list = [OWN, stray, OWN + 2].map(|at| site.servers[at].line());
-    // A copy from before the founding stands for a node that no entry has reached.
+    // A copy from before the bootstrap stands for a node that no entry has reached.
     site.restart_all(&[stray], &list)?;
     site.stop(stray)?;
     site.copy_volume(stray);
@@ -382,12 +382,12 @@ fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> C
 
 /// The leader can commit only an entry that gives the seat, and cannot append a second one before.
 #[test]
-fn a_late_founder_gets_its_seat_although_the_second_one_has_just_stopped() -> CheckResult {
+fn a_late_initial_member_gets_its_seat_although_the_second_one_has_just_stopped() -> CheckResult {
     // Only in some schedules is the leader's review faster than its file of peers.
-    (0..20).try_for_each(exchange_founders)
+    (0..20).try_for_each(exchange_initial_members)
 }
 
-fn exchange_founders(seed: u64) -> CheckResult {
+fn exchange_initial_members(seed: u64) -> CheckResult {
     let mut site = Site::new(&options(seed), None);
     site.plan.config.group.found_with_all = false;
     site.wanted = vec![0, 1, 2];
@@ -405,7 +405,8 @@ fn exchange_founders(seed: u64) -> CheckResult {
         site.run_for(20)?;
     }
     let last = site.status(leader).expect("it runs").last;
-    // In steps beyond the network's delay, so that the leader hears of both founders in one turn.
+    // In steps beyond the network's delay, so that the leader hears of both initial members in one
+    // turn.
     for step in 0..3 {
         if step == seed % 2 {
             site.stop(1 - leader)?;

@@ -65,9 +65,9 @@ impl World<'_> {
         }
     }
 
-    /// Deletes the first group and founds it again with the same members, as the next generation.
-    /// One host misses that at first, and runs its old replica, whose term and log are ahead of the
-    /// new group's.
+    /// Deletes the first group and bootstraps it again with the same members, as the next
+    /// generation. One host misses that at first, and runs its old replica, whose term and log are
+    /// ahead of the new group's.
     pub(crate) fn delete_and_found_again(&mut self, until_us: u64) -> CheckResult {
         let replicas: Vec<Replica> = (0..self.hosts.len())
             .map(|host| Replica { group: 0, host })

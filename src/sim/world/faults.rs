@@ -277,13 +277,14 @@ impl World<'_> {
             FaultKind::Wipe if self.groups[at.group].raft.members.were_reset() => Ok(false),
             FaultKind::Wipe if self.may_damage(at) && self.is_known_to_all_peers(at) => {
                 let rejoins = some_rejoins || self.faults.rng.chance(500_000);
-                let is_founder = !self.nodes[at].joins() && self.plan.founders >= 3;
+                let is_initial_member = !self.nodes[at].joins() && self.plan.initial_members >= 3;
                 let is_other_damaged =
                     self.is_any_damaged(at.group, |how| how != Damage::Rejoining);
-                if rejoins && (is_other_damaged || !is_founder) {
-                    return Ok(false); // Only founders have the list of members that it takes.
+                if rejoins && (is_other_damaged || !is_initial_member) {
+                    // Only initial members have the list of members that it takes.
+                    return Ok(false);
                 }
-                if !rejoins && !self.may_lose_founder(at) {
+                if !rejoins && !self.may_lose_initial_member(at) {
                     return Ok(false);
                 }
                 self.wipe(at, rejoins)?;
@@ -422,16 +423,19 @@ impl World<'_> {
         self.hosts.len() == 1 && node.damaged.is_none() && node.starts > 0
     }
 
-    /// Whether the founders without their first directory stay a minority when this one loses its
-    /// own. A majority would found the group a second time, whoever its members are by now
-    /// (`docs/operating.md`).
-    pub(super) fn may_lose_founder(&self, at: Replica) -> bool {
-        let founders = self.nodes.of_group(at.group).take(self.plan.founders);
+    /// Whether the initial members without their first directory stay a minority when this one
+    /// loses its own. A majority would bootstrap the group a second time, whoever its members are
+    /// by now (`docs/operating.md`).
+    pub(super) fn may_lose_initial_member(&self, at: Replica) -> bool {
+        let initial_members = self
+            .nodes
+            .of_group(at.group)
+            .take(self.plan.initial_members);
         let is_first = |node: &SimNode| !node.joins() && node.damaged != Some(Damage::Wiped);
-        let remaining = founders
+        let remaining = initial_members
             .enumerate()
-            .filter(|(host, founder)| *host != at.host && is_first(founder));
-        2 * remaining.count() > self.plan.founders
+            .filter(|(host, initial_member)| *host != at.host && is_first(initial_member));
+        2 * remaining.count() > self.plan.initial_members
     }
 
     /// Gives a node that is no member an empty directory, with which it can join.

@@ -83,7 +83,7 @@ impl World<'_> {
             if is_late && self.plan.has_final_repairs {
                 self.resume_after_empty_reset(unfinished)?;
                 self.stop_former_member(unfinished)?;
-                self.rejoin_wiped_founder(unfinished)?;
+                self.rejoin_wiped_initial_member(unfinished)?;
             } else if is_late {
                 self.give_up_stranded_nodes(unfinished)?;
             }
@@ -102,7 +102,7 @@ impl World<'_> {
 
     /// Takes the stranded nodes of a group as lost, and the whole group if it needs these nodes.
     fn give_up_stranded_nodes(&mut self, group: usize) -> CheckResult {
-        if let Some(wiped) = self.wiped_founder(group) {
+        if let Some(wiped) = self.wiped_initial_member(group) {
             self.nodes[wiped].awaits_operator = true;
             self.groups[group].awaits_operator = true;
         }
@@ -119,7 +119,7 @@ impl World<'_> {
     }
 
     /// The wiped initial member for which a new group waits.
-    fn wiped_founder(&self, group: usize) -> Option<Replica> {
+    fn wiped_initial_member(&self, group: usize) -> Option<Replica> {
         let has_begun = self.groups[group].raft.leadership.committed() > 0;
         let wiped = self.find(group, |_, node| node.damaged == Some(Damage::Wiped));
         wiped.filter(|_| !has_begun && self.plan.config.group.found_with_all)
@@ -163,10 +163,10 @@ impl World<'_> {
         Ok(Some(excluded))
     }
 
-    /// A new group waits for a founder that has lost its directory. The operator starts that node
-    /// with `--rejoin`, as its log says, and the group has to begin then.
-    fn rejoin_wiped_founder(&mut self, group: usize) -> CheckResult {
-        let Some(wiped) = self.wiped_founder(group) else {
+    /// A new group waits for an initial member that has lost its directory. The operator starts
+    /// that node with `--rejoin`, as its log says, and the group has to begin then.
+    fn rejoin_wiped_initial_member(&mut self, group: usize) -> CheckResult {
+        let Some(wiped) = self.wiped_initial_member(group) else {
             return Ok(());
         };
         self.counts.add("operator: wiped founder rejoined");
@@ -189,8 +189,8 @@ impl World<'_> {
         self.restart_at_once(former.host)
     }
 
-    /// A node that was reset before it had the seats has founded a new history, which yields to a
-    /// former member's data until a client writes. So does a member that has joined after any
+    /// A node that was reset before it had the seats has bootstrapped a new history, which yields
+    /// to a former member's data until a client writes. So does a member that has joined after any
     /// reset. The operator stops the former members and resumes the excluded node, as
     /// `docs/operating.md` says, and the group has to serve then.
     fn resume_after_empty_reset(&mut self, group: usize) -> CheckResult {
@@ -371,7 +371,7 @@ impl World<'_> {
                 own.shared.watermarks.applied.get() == committed && own.shared.fitness().is_ok()
             })
         };
-        let must_rejoin = self.groups[group].raft.members.is_as_founded();
+        let must_rejoin = self.groups[group].raft.members.has_initial_members();
         clients.open() + clients.unresolved() == 0
             && self.leader(group).is_some_and(|leader| {
                 self.are_members_settled(group, leader) && self.is_preferred(group, leader)

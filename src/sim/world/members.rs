@@ -28,7 +28,7 @@ impl World<'_> {
         let process = node.process.as_mut().expect("it runs");
         let core = process.core();
         let is_behind = core.last_index() != last;
-        // A node that joined does not know the members that founded the group.
+        // A node that joined does not know the members that bootstrapped the group.
         let (found_at, found) = core.membership();
         // In the log of a node without its directory, its id may mean the earlier one.
         let announced = process.stages.network.announcement();

@@ -618,7 +618,7 @@ fn draw_nodes(plan: &RunPlan, rng: &mut Rng) -> (Vec<SimHost>, Nodes) {
     let groups = plan.workloads.len();
     let mut nodes = Vec::new();
     let hosts = (0..plan.hosts).map(|host| {
-        let host_is_outside = host >= plan.founders;
+        let host_is_outside = host >= plan.initial_members;
         let replicas = (0..groups).map(|group| Replica { group, host });
         let here = replicas.map(|at| SimNode::new(at, plan, rng));
         let mut here: Vec<SimNode> = here.collect();

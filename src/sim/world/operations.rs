@@ -251,10 +251,10 @@ impl World<'_> {
         group: usize,
     ) -> Result<Option<Vec<(NodeId, Goal)>>, Violation> {
         let is_former = |at: Replica, node: &SimNode| {
-            let may_found = !self.groups[group].raft.members.were_reset()
-                && self.plan.founders > at.host
-                && !self.may_lose_founder(at);
-            node.starts > 0 && !self.groups[group].may_be_member(at.id()) && !may_found
+            let may_bootstrap = !self.groups[group].raft.members.were_reset()
+                && self.plan.initial_members > at.host
+                && !self.may_lose_initial_member(at);
+            node.starts > 0 && !self.groups[group].may_be_member(at.id()) && !may_bootstrap
         };
         let former: Vec<Replica> = self
             .nodes

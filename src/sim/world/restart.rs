@@ -224,7 +224,7 @@ impl World<'_> {
     }
 
     /// A snapshot names the members as of its last entry. A node that joined does not know those
-    /// that founded the group.
+    /// that bootstrapped the group.
     fn check_snapshot_members(&self, at: Replica, recovered: &Recovered) -> CheckResult {
         let group = &self.groups[at.group];
         let Some((id, meta)) = &recovered.snapshot else {
@@ -660,12 +660,12 @@ impl World<'_> {
 }
 
 impl SimNode {
-    /// Whether the node starts as one that joins: it does not know the founders.
+    /// Whether the node starts as one that joins: it does not know the initial members.
     pub(super) fn joins(&self) -> bool {
         self.config.group.members.is_empty()
     }
 
-    /// Whether the node has run, or would found the group when it starts.
+    /// Whether the node has run, or would bootstrap the group when it starts.
     pub(super) fn has_been_member(&self) -> bool {
         self.starts > 0 || !self.joins()
     }
@@ -681,7 +681,7 @@ impl SimNode {
         config.host.id = at.id();
         config.host.addr = format!("sim:{}", at.id());
         config.group.id += at.group as u32;
-        if at.host >= plan.founders {
+        if at.host >= plan.initial_members {
             config.group.members.clear(); // It joins.
         }
         if rng.chance(50_000) {

@@ -21,8 +21,8 @@ use crate::snapshot::{SnapshotId, SnapshotMeta};
 /// The content of a directory: entries `first..=last`, and snapshots.
 struct Holdings {
     identity: Identity,
-    /// The members that founded the group, if this node was there.
-    founding: Option<Membership>,
+    /// The members that bootstrapped the group, if this node was there.
+    initial_membership: Option<Membership>,
     /// The last members in the directory.
     newest: Option<Membership>,
     first: u64,
@@ -70,7 +70,7 @@ pub fn back_up(path: &Path, upto: Option<u64>, to: &mut dyn Write) -> Result<u64
     if upto > after {
         let before = match base {
             Some((_, members)) => Some(members),
-            None => found.founding.as_ref(),
+            None => found.initial_membership.as_ref(),
         };
         let (dir, _) = journal.replayed(path); // `holdings` has returned its error.
         write_records(&dir, &found, before, after + 1, upto, to)?;
@@ -112,7 +112,7 @@ fn holdings(
         snapshots.filter_map(|snapshot| Some((snapshot.id, snapshot.read.ok()?.membership)));
     Ok(Holdings {
         identity: file.identity,
-        founding: file.founding.clone(),
+        initial_membership: file.initial_membership.clone(),
         newest: inspection.membership_in_force().cloned(),
         first,
         last,

@@ -16,20 +16,20 @@
 //! - `export.rs`: the newest snapshot of a log in use.
 //! - `directory.rs`: a backup of a directory that no node uses.
 //! - `import.rs`: a backup of a state that has not come from a log.
-//! - `found.rs`: the directory of a new group.
+//! - `bootstrap.rs`: the directory of a new group.
 
+mod bootstrap;
 mod directory;
 mod export;
-mod found;
 mod import;
 mod intact;
 mod lag;
 mod part;
 mod records;
 
+pub use bootstrap::NewGroup;
 pub use directory::back_up;
 pub use export::SnapshotExport;
-pub use found::NewGroup;
 pub use import::back_up_state;
 pub use intact::Backup;
 pub use lag::back_up_lag;

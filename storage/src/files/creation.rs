@@ -19,13 +19,13 @@ pub struct Creation {
     /// [`Options::created_us`](crate::Options::created_us); 0 in the directories of versions that
     /// did not record it.
     pub created_us: u64,
-    /// The directory was created to found a group, and has given that up. The number stands for the
-    /// list of members with which the node ran then.
+    /// The directory was created to bootstrap a group, and has given that up. The number stands for
+    /// the list of members with which the node ran then.
     pub gave_up_with: Option<u32>,
     /// The directory was created with another cluster id.
     pub has_changed_cluster: bool,
     /// The directory was created with [`Options::replaces`](crate::Options::replaces), and has
-    /// given up founding.
+    /// given up bootstrapping.
     pub replaces: bool,
 }
 

@@ -67,8 +67,8 @@ pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     #[default]
     OtherDirectory,
-    /// The node's group was founded over the peer, which has commands of another history.
-    FoundedOver,
+    /// The node's group was bootstrapped over the peer, which has commands of another history.
+    BootstrappedOver,
     /// An entry that is committed here conflicts with one that the peer has committed as its
     /// leader, or the two have different entries with one index and one term.
     Diverged,
@@ -83,7 +83,7 @@ pub enum ExclusionCause {
 impl ExclusionCause {
     const ALL: [Self; 6] = [
         Self::OtherDirectory,
-        Self::FoundedOver,
+        Self::BootstrappedOver,
         Self::Diverged,
         Self::NoCommands,
         Self::SeatTaken,

@@ -10,7 +10,7 @@
 //! elects a leader without it, and a committed entry is gone. So this file is durable before
 //! anything is cut off. Every start reads it, and while it exists the node does not campaign, and
 //! compares candidates with the log that it may have had. [`Log::healed`] removes it. So does
-//! giving up founding: a node that joins is a new member, which has lost nothing.
+//! giving up bootstrapping: a node that joins is a new member, which has lost nothing.
 //!
 //! A directory that replaces a lost one ([`Options::replaces`]) is created with the file: it knows
 //! nothing of what the old one acknowledged. A damaged file still says that data is missing, but
@@ -40,7 +40,7 @@ const VOTE_LOST: u8 = 1;
 const CUTTING: u8 = 2;
 /// The directory replaces a lost one.
 const REPLACES: u8 = 4;
-/// The directory was about to give up founding.
+/// The directory was about to give up bootstrapping.
 const GIVING_UP: u8 = 8;
 
 /// The file, and what a start adds to it.

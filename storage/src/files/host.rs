@@ -233,7 +233,7 @@ impl HostDirectory {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_to_found(disk: Disk, host: &HostIdentity) -> Result<Self, StorageError> {
+    pub fn open_to_bootstrap(disk: Disk, host: &HostIdentity) -> Result<Self, StorageError> {
         Self::claim(disk, host, true, true)
     }
 
@@ -457,14 +457,15 @@ mod tests {
         drop(HostDirectory::open(disk(), &other, true).expect("created"));
         let obstacle = dir.path().join("host.tmp");
         std::fs::create_dir(&obstacle).expect("created");
-        HostDirectory::open_to_found(disk(), &host()).expect_err("the file cannot be written");
+        HostDirectory::open_to_bootstrap(disk(), &host()).expect_err("the file cannot be written");
         assert_eq!(HostIdentity::read(&disk()).expect("it stays").0, other);
         std::fs::remove_dir(obstacle).expect("removed");
-        let directory = HostDirectory::open_to_found(disk(), &host()).expect("there is no group");
+        let directory =
+            HostDirectory::open_to_bootstrap(disk(), &host()).expect("there is no group");
         assert_eq!(directory.identity(), &host());
         std::fs::create_dir(directory.group_path(7)).expect("created");
         drop(directory);
-        let refused = HostDirectory::open_to_found(disk(), &other);
+        let refused = HostDirectory::open_to_bootstrap(disk(), &other);
         assert!(
             matches!(refused, Err(StorageError::Foreign { .. })),
             "{refused:?}"

@@ -56,8 +56,8 @@ pub struct Identity {
 pub struct IdentityFile {
     /// The ids of the directory's owner.
     pub identity: Identity,
-    /// The members that founded the group. `None`: the node joined a group that existed.
-    pub founding: Option<Membership>,
+    /// The members that bootstrapped the group. `None`: the node joined a group that existed.
+    pub initial_membership: Option<Membership>,
 }
 
 impl Creation {
@@ -73,19 +73,19 @@ impl Creation {
 impl IdentityFile {
     pub(crate) fn encode(&self, creation: Creation) -> [u8; COPY_LEN] {
         let id = &self.identity;
-        let founding = self
-            .founding
+        let initial_membership = self
+            .initial_membership
             .as_ref()
             .map_or(Vec::new(), Membership::encode);
         let mut out = [0; COPY_LEN];
-        out[14..16].copy_from_slice(&(founding.len() as u16).to_le_bytes());
+        out[14..16].copy_from_slice(&(initial_membership.len() as u16).to_le_bytes());
         out[16..24].copy_from_slice(&id.cluster_id.to_le_bytes());
         out[24..28].copy_from_slice(&id.group_id.to_le_bytes());
         out[28..30].copy_from_slice(&id.machine.kind.to_le_bytes());
         out[30..32].copy_from_slice(&id.machine.version.to_le_bytes());
         out[32..40].copy_from_slice(&id.node_id.to_u64().to_le_bytes());
         out[40..48].copy_from_slice(&id.incarnation.0.to_le_bytes());
-        out[HEAD..HEAD + founding.len()].copy_from_slice(&founding);
+        out[HEAD..HEAD + initial_membership.len()].copy_from_slice(&initial_membership);
         out[CREATION_AT..SERVICE_AT].copy_from_slice(&creation.encode());
         let service = id.machine.service.as_bytes();
         out[SERVICE_AT..SERVICE_AT + service.len()].copy_from_slice(service);
@@ -94,7 +94,7 @@ impl IdentityFile {
     }
 
     fn decode(bytes: &[u8; COPY_LEN]) -> Result<Self, MembershipError> {
-        let founding = match usize::from(u16_at(bytes, 14)) {
+        let initial_membership = match usize::from(u16_at(bytes, 14)) {
             0 => None,
             len => Some(Membership::read(&bytes[HEAD..], len)?),
         };
@@ -109,7 +109,10 @@ impl IdentityFile {
                 service: ServiceName::stored(&bytes[SERVICE_AT..]),
             },
         };
-        Ok(Self { identity, founding })
+        Ok(Self {
+            identity,
+            initial_membership,
+        })
     }
 
     /// Reads the file, which must exist. Also returns how many of its copies are intact.

@@ -17,7 +17,7 @@
 //! the file holds two copies. One bad copy is restored from the other; without both the node does
 //! not start.
 //!
-//! The membership's history id is 0 on a node that founded the group. A node that joins
+//! The membership's history id is 0 on a node that bootstrapped the group. A node that joins
 //! takes it from the first member that it hears, because the log that it receives may begin with
 //! members from before a reset. A node whose members were reset has the new number here before its
 //! log says so, and one that skips a command by order of an operator has the number that follows

@@ -4,7 +4,7 @@
 //! | file | module | content |
 //! |---|---|---|
 //! | `host` | `host` | cluster and node of a process's directory, which holds those of its groups |
-//! | `identity` | `identity`, `creation` | cluster, group, node and incarnation of a group's directory; the founding members |
+//! | `identity` | `identity`, `creation` | cluster, group, node and incarnation of a group's directory; the initial members |
 //! | `list` | `start_list` | the list of members with which the node was last started |
 //! | `meta` | `meta`, `commit`, `needs_journal` | term, vote, an unfinished truncation or reset; the commit index; whether the log needs the journal |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |

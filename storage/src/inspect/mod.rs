@@ -57,7 +57,7 @@ pub struct Inspection {
     /// The file `identity`.
     pub identity: SmallFile<IdentityFile>,
     /// The newest membership outside of the log: that of the newest intact snapshot, or the
-    /// founding one.
+    /// initial one.
     pub membership: Option<Membership>,
     /// The file `meta`: term, vote, and unfinished operations.
     pub meta: MetaReport,
@@ -129,7 +129,7 @@ impl Inspection {
         if let Some(Exclusion { by, .. }) = self.excluded {
             let why = match self.exclusion_cause {
                 ExclusionCause::OtherDirectory => "it knows this node by another one",
-                ExclusionCause::FoundedOver
+                ExclusionCause::BootstrappedOver
                 | ExclusionCause::NoCommands
                 | ExclusionCause::SeatTaken => "its group shares a seat with that node's",
                 ExclusionCause::Reset => "the members of its group were reset on that node",
@@ -373,8 +373,10 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
         None => None,
     };
     let newest = folder.as_ref().and_then(|folder| folder.newest.as_ref());
-    let founding = identity.value().and_then(|file| file.founding.as_ref());
-    let membership = newest_membership(newest, founding).cloned();
+    let initial_membership = identity
+        .value()
+        .and_then(|file| file.initial_membership.as_ref());
+    let membership = newest_membership(newest, initial_membership).cloned();
     let snapshots = match &folder {
         Some(folder) => folder.decisions().to_vec(),
         None => Vec::new(),

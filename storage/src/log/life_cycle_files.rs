@@ -1,6 +1,6 @@
 //! Changes the group that a directory was created for. While its log is empty, a directory can give
-//! up founding a group and wait to join one, or go back to founding. There is no other such change.
-//! Both replace the file `identity`, and keep the incarnation.
+//! up bootstrapping a group and wait to join one, or go back to bootstrapping. There is no other
+//! such change. Both replace the file `identity`, and keep the incarnation.
 //!
 //! A directory that changes its cluster keeps the earlier id in its segments, and in the file
 //! `host` until the next start. So both are checked against the cluster only if
@@ -38,26 +38,30 @@ impl<D: Dir> LifeCycleFiles<D> {
     ///
     /// # Errors
     /// A file could not be written. The directory is as before, or as after.
-    pub fn give_up_founding(&self, cluster_id: u64, list: u32) -> Result<(), StorageError> {
+    pub fn give_up_bootstrapping(&self, cluster_id: u64, list: u32) -> Result<(), StorageError> {
         self.rewrite(cluster_id, None, Some(list))?;
         // After a crash here, the next start removes the file.
         let (dir, sync) = self.snapshots.dir();
         heal::remove(dir, sync)
     }
 
-    /// Makes this the directory of a founder of another group. The log must be empty, and has to be
-    /// opened again; forget the known peers before. Durable when it returns.
+    /// Makes this the directory of an initial member of another group. The log must be empty, and
+    /// has to be opened again; forget the known peers before. Durable when it returns.
     ///
     /// # Errors
     /// The file could not be written. The directory is as before, or as after.
-    pub fn found_anew(&self, cluster_id: u64, founding: Membership) -> Result<(), StorageError> {
-        self.rewrite(cluster_id, Some(founding), None)
+    pub fn bootstrap_anew(
+        &self,
+        cluster_id: u64,
+        initial_membership: Membership,
+    ) -> Result<(), StorageError> {
+        self.rewrite(cluster_id, Some(initial_membership), None)
     }
 
     fn rewrite(
         &self,
         cluster_id: u64,
-        founding: Option<Membership>,
+        initial_membership: Option<Membership>,
         gave_up_with: Option<u32>,
     ) -> Result<(), StorageError> {
         let (dir, sync) = self.snapshots.dir();
@@ -67,7 +71,7 @@ impl<D: Dir> LifeCycleFiles<D> {
         if gave_up_with.is_some() {
             creation.replaces |= heal::begin_giving_up(dir, file.identity.incarnation, sync)?;
         }
-        (file.identity.cluster_id, file.founding) = (cluster_id, founding);
+        (file.identity.cluster_id, file.initial_membership) = (cluster_id, initial_membership);
         file.publish(dir, creation, sync)?;
         self.snapshots.set_cluster(cluster_id);
         Ok(())

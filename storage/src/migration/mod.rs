@@ -37,8 +37,8 @@ pub fn old_cluster_id<D: Dir>(dir: &D) -> Option<u64> {
 }
 
 /// Converts a group's directory of c85b340, so that [`Log::open`](crate::Log::open) opens it with
-/// `cluster_id`. Any other directory stays as it is. `founding` and `machine` are what c85b340 did
-/// not record, and have to be equal on all nodes.
+/// `cluster_id`. Any other directory stays as it is. `initial_membership` and `machine` are what
+/// c85b340 did not record, and have to be equal on all nodes.
 ///
 /// Needs as much free space as the directory takes. Durable when it returns; after a stop at any
 /// point it can be called again.
@@ -50,7 +50,7 @@ pub fn old_cluster_id<D: Dir>(dir: &D) -> Option<u64> {
 pub fn migrate<D: Dir>(
     dir: &D,
     cluster_id: u64,
-    founding: &Membership,
+    initial_membership: &Membership,
     machine: MachineFormat,
 ) -> Result<(), StorageError> {
     let _lock = host::lock(dir)?;
@@ -68,7 +68,7 @@ pub fn migrate<D: Dir>(
             incarnation: old.incarnation,
             machine,
         };
-        convert(dir, &old, identity, founding).inspect_err(|_| {
+        convert(dir, &old, identity, initial_membership).inspect_err(|_| {
             // It frees the space. The first error is the one to report.
             remove_converted(dir).or_warn(Survived::Cleanup, &dir.path(""));
         })?;
@@ -81,7 +81,7 @@ fn convert<D: Dir>(
     dir: &D,
     old: &OldIdentity,
     identity: Identity,
-    founding: &Membership,
+    initial_membership: &Membership,
 ) -> Result<(), StorageError> {
     remove_converted(dir)?;
     for name in list(dir, "log")? {
@@ -90,11 +90,11 @@ fn convert<D: Dir>(
         }
     }
     for name in list(dir, SNAPSHOTS)? {
-        snapshot::convert(dir, &name, old, &identity, founding)?;
+        snapshot::convert(dir, &name, old, &identity, initial_membership)?;
     }
     let file = IdentityFile {
         identity,
-        founding: Some(founding.clone()),
+        initial_membership: Some(initial_membership.clone()),
     };
     small_files::convert(dir, &list(dir, "")?, &file)?;
     FOLDERS.into_iter().try_for_each(|folder| sync(dir, folder))

@@ -45,7 +45,7 @@ pub(super) fn convert<D: Dir>(
     name: &str,
     old: &OldIdentity,
     identity: &Identity,
-    founding: &Membership,
+    initial_membership: &Membership,
 ) -> Result<(), StorageError> {
     let path = dir.path(name);
     if id_of(name, PARTIAL).is_some() {
@@ -72,7 +72,7 @@ pub(super) fn convert<D: Dir>(
             index: id.index,
             term: id.term,
             time_us: u64_at(&old_header, 48),
-            membership: founding.clone(),
+            membership: initial_membership.clone(),
             machine: identity.machine,
         },
         payload: Default::default(),

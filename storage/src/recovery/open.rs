@@ -182,7 +182,10 @@ impl<D: Dir> Log<D> {
         // A stored membership that is older than the log may be wrong about this. Then the node
         // refuses to start, or waits for peers that are gone; it never serves a log that lacks
         // acknowledged records.
-        let stored = newest_membership(snapshots.newest.as_ref(), identity_file.founding.as_ref());
+        let stored = newest_membership(
+            snapshots.newest.as_ref(),
+            identity_file.initial_membership.as_ref(),
+        );
         options.heal |=
             !stored.is_some_and(|members| members.votes_alone(node_id, identity.incarnation));
         let recovery = Options {
@@ -217,7 +220,7 @@ impl<D: Dir> Log<D> {
         let vote = meta.state().vote;
         let recovered = Recovered {
             identity,
-            founding: identity_file.founding,
+            initial_membership: identity_file.initial_membership,
             vote,
             first_index,
             last_index: loaded.last,
@@ -622,6 +625,10 @@ fn create<D: Dir>(dir: &D, options: &Options, identity: Identity) -> Result<(), 
             dir.sync_dir(folder).doing("flush the directory", &path)?;
         }
     }
-    let founding = options.founding.clone();
-    IdentityFile { identity, founding }.publish(dir, Creation::at(options.created_us), sync)
+    let initial_membership = options.initial_membership.clone();
+    IdentityFile {
+        identity,
+        initial_membership,
+    }
+    .publish(dir, Creation::at(options.created_us), sync)
 }

@@ -13,9 +13,9 @@ use crate::snapshot::{SnapshotId, SnapshotMeta};
 pub struct Recovered {
     /// Cluster, group, node and incarnation of the directory.
     pub identity: Identity,
-    /// The members that founded the group, as recorded when the directory was created. `None`: the
-    /// node joined it.
-    pub founding: Option<Membership>,
+    /// The members that bootstrapped the group, as recorded when the directory was created. `None`:
+    /// the node joined it.
+    pub initial_membership: Option<Membership>,
     /// The last durable term and vote. The last record may be of a later term: the node stopped
     /// before it saved that term, and has not voted in it.
     pub vote: Vote,
@@ -46,10 +46,10 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// The newest membership outside of the log: that of the snapshot, or the founding one. `None`:
+    /// The newest membership outside of the log: that of the snapshot, or the initial one. `None`:
     /// the node joins, and has no snapshot yet.
     pub fn membership(&self) -> Option<&Membership> {
-        newest_membership(self.snapshot.as_ref(), self.founding.as_ref())
+        newest_membership(self.snapshot.as_ref(), self.initial_membership.as_ref())
     }
 
     /// [`membership`](Self::membership) and those in later records.
@@ -63,7 +63,9 @@ impl Recovered {
 
 pub(crate) fn newest_membership<'a>(
     snapshot: Option<&'a (SnapshotId, SnapshotMeta)>,
-    founding: Option<&'a Membership>,
+    initial_membership: Option<&'a Membership>,
 ) -> Option<&'a Membership> {
-    snapshot.map(|(_, meta)| &meta.membership).or(founding)
+    snapshot
+        .map(|(_, meta)| &meta.membership)
+        .or(initial_membership)
 }

@@ -83,7 +83,7 @@ fn group(backup: &Backup) -> NewGroup {
         term_step: 0,
         ends_sessions: false,
         group_id: 9,
-        founding: Membership::new(HistoryId(backup.digest), 0, members).expect("valid"),
+        initial_membership: Membership::new(HistoryId(backup.digest), 0, members).expect("valid"),
         options: small(),
     }
 }
@@ -117,7 +117,7 @@ fn a_group_begins_with_any_entry_that_a_directory_reaches() {
         assert_eq!(recovered.vote.term, 1 + upto / 25);
         // Those in the old log count no more.
         let members: Vec<&Membership> = recovered.memberships().collect();
-        assert_eq!(members, [&group.founding]);
+        assert_eq!(members, [&group.initial_membership]);
         assert!(recovered.data_loss.is_none() && !recovered.is_new);
         let state = recovered.snapshot.map(|(id, meta)| {
             let mut state = Vec::new();

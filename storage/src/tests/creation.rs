@@ -1,5 +1,5 @@
-//! Tests of an empty directory that gives up founding or founds anew, of the last start's member
-//! list, and of a loss found at run time.
+//! Tests of an empty directory that gives up bootstrapping or bootstraps anew, of the last start's
+//! member list, and of a loss found at run time.
 
 use super::*;
 use crate::files::exclusion::Mismatch;
@@ -14,7 +14,7 @@ use crate::{
 
 const OTHER_CLUSTER: u64 = 0xAD;
 
-fn founder<D: Dir>(dir: &D) -> Log<D> {
+fn initial_member<D: Dir>(dir: &D) -> Log<D> {
     let options = Options {
         created_us: 77,
         ..small()
@@ -64,13 +64,16 @@ fn with_power_cuts(
 }
 
 #[test]
-fn a_directory_has_given_up_founding_as_a_whole_or_not_at_all() {
-    let incarnation = founder(&Memory::new(1)).identity().incarnation;
-    let give_up = |log: &mut Log<Memory>| log.life_cycle_files().give_up_founding(OTHER_CLUSTER, 5);
-    with_power_cuts(founder, give_up, |left, is_done| {
+fn a_directory_has_given_up_bootstrapping_as_a_whole_or_not_at_all() {
+    let incarnation = initial_member(&Memory::new(1)).identity().incarnation;
+    let give_up = |log: &mut Log<Memory>| {
+        log.life_cycle_files()
+            .give_up_bootstrapping(OTHER_CLUSTER, 5)
+    };
+    with_power_cuts(initial_member, give_up, |left, is_done| {
         let (log, found) = reopen(left);
         let creation = log.life_cycle_files().creation().expect("sound");
-        let has_given_up = found.founding.is_none();
+        let has_given_up = found.initial_membership.is_none();
         assert!(has_given_up || !is_done);
         assert_eq!(found.identity.cluster_id == OTHER_CLUSTER, has_given_up);
         assert_eq!(creation.gave_up_with, has_given_up.then_some(5));
@@ -83,18 +86,18 @@ fn a_directory_has_given_up_founding_as_a_whole_or_not_at_all() {
 
 /// A node that waits to join knows no voter, so it could never settle a lost vote.
 #[test]
-fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
+fn a_loss_ends_exactly_when_the_directory_has_given_up_bootstrapping() {
     let with_lost_records = |dir: &Memory| {
-        let mut log = founder(dir);
+        let mut log = initial_member(dir);
         log.lost_records(9, 2).expect("written");
         log
     };
     let with_damaged_file = |dir: &Memory| {
-        let log = founder(dir);
+        let log = initial_member(dir);
         replace_file(dir, HEAL_NAME, 64, &[7; 64], &[0], true).expect("written");
         log
     };
-    let give_up = |log: &mut Log<Memory>| log.life_cycle_files().give_up_founding(CLUSTER, 5);
+    let give_up = |log: &mut Log<Memory>| log.life_cycle_files().give_up_bootstrapping(CLUSTER, 5);
     for (prepare, replaces) in [
         (replacement as fn(&Memory) -> Log<Memory>, true),
         (with_lost_records, false),
@@ -109,8 +112,14 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
             let is_missing = matches!(inspection.heal, SmallFile::Missing);
             assert_eq!(is_missing, found.data_loss.is_none());
             let creation = log.life_cycle_files().creation().expect("sound");
-            assert_eq!(creation.replaces, replaces && found.founding.is_none());
-            assert_eq!(found.data_loss, found.founding.map(|_| before.clone()));
+            assert_eq!(
+                creation.replaces,
+                replaces && found.initial_membership.is_none()
+            );
+            assert_eq!(
+                found.data_loss,
+                found.initial_membership.map(|_| before.clone())
+            );
         });
     }
 }
@@ -120,7 +129,7 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_founding() {
 fn a_start_ends_the_loss_of_a_replacement_that_has_given_up_and_keeps_a_later_one() {
     let memory = Memory::new(1);
     let log = replacement(&memory);
-    let given_up = log.life_cycle_files().give_up_founding(CLUSTER, 5);
+    let given_up = log.life_cycle_files().give_up_bootstrapping(CLUSTER, 5);
     given_up.expect("written");
     heal::create_for_replacement(&memory, log.identity().incarnation, true).expect("written");
     drop(log);
@@ -134,9 +143,11 @@ fn a_start_ends_the_loss_of_a_replacement_that_has_given_up_and_keeps_a_later_on
 #[test]
 fn a_log_that_has_changed_its_cluster_keeps_its_records_and_snapshots() {
     let memory = Memory::new(1);
-    let mut log = founder(&memory);
+    let mut log = initial_member(&memory);
     let files = log.life_cycle_files();
-    files.give_up_founding(OTHER_CLUSTER, 5).expect("written");
+    files
+        .give_up_bootstrapping(OTHER_CLUSTER, 5)
+        .expect("written");
     log.append_some(5, 1, 100);
     log.flush();
     let snapshot = log.snapshots().create(&snapshot_meta(3, 1));
@@ -164,7 +175,7 @@ fn the_host_follows_its_only_group_to_another_cluster() {
         let cluster_id = open().identity().cluster_id;
         let opened = Log::open(Disk::new(&path), small(), cluster_id, GROUP, NODE);
         let files = opened.expect("sound").0.life_cycle_files();
-        files.found_anew(cluster, alone()).expect("written");
+        files.bootstrap_anew(cluster, alone()).expect("written");
         drop(files);
         assert_eq!(open().identity().cluster_id, cluster);
     }
@@ -178,7 +189,7 @@ fn the_start_list_is_the_old_one_or_the_new_one() {
         members: alone_at(4),
     };
     let prepare = |memory: &Memory| {
-        let log = founder(memory);
+        let log = initial_member(memory);
         assert_eq!(log.life_cycle_files().start_list().expect("sound"), None);
         log.life_cycle_files()
             .save_start_list(&list(false))
@@ -199,7 +210,7 @@ fn the_start_list_is_the_old_one_or_the_new_one() {
 #[test]
 fn a_loss_that_the_running_node_has_recorded_is_reported_by_the_next_start() {
     with_power_cuts(
-        founder,
+        initial_member,
         |log| log.lost_records(9, 2),
         |left, is_done| {
             let loss = reopen(left).1.data_loss;
@@ -220,7 +231,7 @@ fn an_exclusion_keeps_its_cause() {
         mismatch: Mismatch::Entry(9),
         incarnation: Incarnation(3),
     };
-    let files = founder(&memory).life_cycle_files();
+    let files = initial_member(&memory).life_cycle_files();
     files
         .exclude(&exclusion, ExclusionCause::Diverged)
         .expect("written");

@@ -20,8 +20,8 @@ use crate::{Disk, Exclusion, HostDirectory, HostIdentity};
 /// All versions, the newest last.
 const VERSIONS: [&str; 5] = ["v1", "v2", "v3", "v4", "v5"];
 
-/// The members of group 5, which node 2 founded with two others.
-fn founders() -> Membership {
+/// The members of group 5, which node 2 bootstrapped with two others.
+fn initial_members() -> Membership {
     let mut members: Vec<_> = (1..=3)
         .map(|id| Member::voter(NodeId(id), format!("n{id}:7100")))
         .collect();
@@ -37,11 +37,11 @@ fn host() -> HostIdentity {
     }
 }
 
-fn options(founding: Option<Membership>) -> Options {
+fn options(initial_membership: Option<Membership>) -> Options {
     Options {
         segment_bytes: 8 << 10,
         max_record_bytes: 2 << 10,
-        founding,
+        initial_membership,
         ..small()
     }
 }
@@ -74,7 +74,7 @@ fn written() -> Files {
 
     // Group 5: two segments, a run, a vote, known peers, a snapshot.
     let memory = Memory::new(5);
-    let options_5 = options(Some(founders()));
+    let options_5 = options(Some(initial_members()));
     let (mut log, _) =
         Log::open(memory.clone(), options_5, CLUSTER, 5, NODE).expect("a new directory");
     let mut peers = log.known_peers();
@@ -117,8 +117,8 @@ fn written() -> Files {
     };
     let journal = Journal::start(memory.clone(), short).expect("it needs no thread");
     let dir = Journaled::new(memory.folder("group-7"), Some(journal));
-    let (mut log, _) =
-        Log::open(dir, options(Some(founders())), CLUSTER, 7, NODE).expect("a new directory");
+    let (mut log, _) = Log::open(dir, options(Some(initial_members())), CLUSTER, 7, NODE)
+        .expect("a new directory");
     log.append_some(1, 1, 100);
     log.flush();
     // This flush sets the flag "needs the journal".
@@ -191,7 +191,11 @@ fn this_build_opens_every_version() {
             Log::open(disk, options(None), CLUSTER, group, NODE).expect("it opens")
         };
         let (log, found) = open(5);
-        assert_eq!(found.founding, Some(founders()), "{version}");
+        assert_eq!(
+            found.initial_membership,
+            Some(initial_members()),
+            "{version}"
+        );
         let all = [in_term(1, 6, 1), in_term(7, 10, 2)].concat();
         assert_eq!(log.contents(), all, "{version}");
         assert_eq!(
@@ -212,7 +216,11 @@ fn this_build_opens_every_version() {
         assert_eq!(repaired.count(), 0, "{version}: {:?}", found.decisions);
 
         let (_, found) = open(6);
-        assert_eq!((found.founding, found.last_index), (None, 0), "{version}");
+        assert_eq!(
+            (found.initial_membership, found.last_index),
+            (None, 0),
+            "{version}"
+        );
         assert!(found.data_loss.is_some_and(|loss| loss.replaces));
         let mismatch = found.excluded.map(|exclusion| exclusion.mismatch);
         assert_eq!(

@@ -45,7 +45,7 @@ fn an_intact_directory_has_no_damage() {
     assert_eq!(seen.damage(), Vec::<String>::new());
     let identity = IdentityFile {
         identity: log.identity(),
-        founding: Some(alone()),
+        initial_membership: Some(alone()),
     };
     assert_eq!(seen.identity, SmallFile::Intact(identity));
     assert_eq!(

@@ -59,13 +59,18 @@ fn files_of(memory: &Memory) -> Files {
     files
 }
 
-fn founders() -> Membership {
+fn initial_members() -> Membership {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
     Membership::new(HistoryId(0xF7), 0, members.collect()).expect("valid")
 }
 
 fn try_migrate(memory: &Memory) -> Result<(), StorageError> {
-    migrate(memory, CLUSTER, &founders(), MachineFormat::default())
+    migrate(
+        memory,
+        CLUSTER,
+        &initial_members(),
+        MachineFormat::default(),
+    )
 }
 
 fn open_group(memory: &Memory) -> Result<(Log<Memory>, Recovered), StorageError> {
@@ -91,7 +96,7 @@ fn log_snapshots_vote_and_peers_are_kept() {
     assert!(matches!(refused, Err(StorageError::NeedsMigration { .. })));
     let (log, found) = migrated(&old);
     assert_eq!((found.last_index, found.data_loss), (304, None));
-    assert_eq!(found.founding, Some(founders()));
+    assert_eq!(found.initial_membership, Some(initial_members()));
     assert_eq!(found.vote.term, 1);
     let u64_at = |name: &str, at| crate::record::u64_at(&old[name], at);
     assert_eq!(

@@ -2,13 +2,13 @@
 
 mod append;
 mod backup;
+mod bootstrap;
 mod commit;
 mod creation;
 #[cfg(target_os = "linux")]
 mod descriptors;
 mod env;
 mod faults;
-mod founding;
 mod golden;
 mod held_bytes;
 mod inspect;
@@ -66,7 +66,7 @@ fn alone_at(index: u64) -> Membership {
 /// Segments of 16 KiB: a test fills about three.
 pub(crate) fn small() -> Options {
     Options {
-        founding: Some(alone()),
+        initial_membership: Some(alone()),
         segment_bytes: 16 << 10,
         max_record_bytes: 8 << 10,
         snapshot_chunk_bytes: 512,

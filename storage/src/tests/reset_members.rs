@@ -7,9 +7,9 @@ use crate::simulated::memory::{Fault, Loss};
 /// A member of a group of three, which has met the others.
 fn member() -> (Memory, Log<Memory>, Recovered) {
     let members = (1..=3).map(|id| Member::voter(NodeId(id), format!("n{id}:7100")));
-    let founding = Membership::new(HistoryId(0xF3), 0, members.collect()).expect("valid");
+    let initial_membership = Membership::new(HistoryId(0xF3), 0, members.collect()).expect("valid");
     let options = Options {
-        founding: Some(founding),
+        initial_membership: Some(initial_membership),
         ..small()
     };
     let memory = Memory::new(1);
@@ -70,7 +70,7 @@ fn a_reset_of_the_members_is_complete_or_can_be_repeated() {
 fn only_a_member_can_be_left_alone() {
     let memory = Memory::new(1);
     let options = Options {
-        founding: None,
+        initial_membership: None,
         ..small()
     };
     let opened = Log::open(memory.clone(), options, CLUSTER, GROUP, NODE);

@@ -423,7 +423,7 @@ fn an_identity_has_two_copies() {
         for is_repaired in [false, true] {
             let (log, found) = try_open(&left).expect("the other copy is good");
             assert_eq!((log.identity(), log.contents()), (identity, all.clone()));
-            assert_eq!(found.founding, Some(alone()));
+            assert_eq!(found.initial_membership, Some(alone()));
             let mut decisions = found.decisions.iter();
             let is_reported = decisions.any(|d| d.found == Found::CopyDamaged);
             assert_ne!(is_reported, is_repaired, "{at}");
@@ -589,7 +589,7 @@ pub(super) fn open_small(dir: &Memory, heal: bool) -> Opened {
     let options = Options {
         segment_bytes: 8 << 10,
         max_record_bytes: 1 << 10,
-        founding: Some(alone()),
+        initial_membership: Some(alone()),
         heal,
         ..Options::default()
     };

@@ -44,7 +44,7 @@ fn start(planned: Builder) -> Node {
     planned.start(Notes::default()).expect("the node starts")
 }
 
-/// Nodes with these ids that found a cluster.
+/// Nodes with these ids that bootstrap a cluster.
 fn plan(dir: &TempDir, cluster: &str, ids: &[u32]) -> Vec<Builder> {
     let (listeners, addrs): (Vec<_>, Vec<_>) = ids.iter().map(|_| listen()).unzip();
     let members = ids.iter().zip(addrs);

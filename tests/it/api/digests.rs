@@ -67,7 +67,9 @@ impl StateMachine for Count {
 }
 
 fn start(places: &Places, at: usize, machine: &Count) -> Node {
-    let builder = places.founder(at).rest_after(Duration::from_millis(400));
+    let builder = places
+        .initial_member(at)
+        .rest_after(Duration::from_millis(400));
     let machine = Sessions::new(machine.clone(), SessionLimits::default());
     builder.start(machine).expect("the node starts")
 }

@@ -87,10 +87,10 @@ impl StateMachine for Flaky {
     }
 }
 
-/// The first member founds the group alone.
+/// The first member bootstraps the group alone.
 fn open(places: &Places, at: usize, dir: &Path) -> Builder {
-    let (own, founders) = (&places.members[at], &places.members[..1 - at]);
-    Node::builder(own.id, dir.join("raft"), founders.to_vec())
+    let (own, initial_members) = (&places.members[at], &places.members[..1 - at]);
+    Node::builder(own.id, dir.join("raft"), initial_members.to_vec())
         .addr(&own.addr)
         .cluster("space")
         .segment_bytes(MIB)

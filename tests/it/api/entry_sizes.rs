@@ -10,7 +10,7 @@ const LONG: usize = 5 << 20;
 /// Node 1 has high limits, and the others have low ones.
 fn unequal(places: &Places, at: usize) -> Builder {
     let low = places
-        .founder(at)
+        .initial_member(at)
         .proposal_timeout(DEADLINE)
         // Unoptimised and on a busy machine, a node needs seconds for one append.
         .connection_timeout(DEADLINE)

@@ -150,7 +150,12 @@ pub(super) fn folder(places: &Places) -> PathBuf {
 #[test]
 fn any_node_resumes_after_any_item_also_after_its_snapshot_and_a_crash() {
     let places = Places::new();
-    let start = |at| places.founder(at).start(in_sessions()).expect("it starts");
+    let start = |at| {
+        places
+            .initial_member(at)
+            .start(in_sessions())
+            .expect("it starts")
+    };
     let nodes = [0, 1, 2].map(start);
     lead(&nodes, 1);
     let session = session_of(&commit(&nodes[0], &request(Request::Open, "")).bytes);
@@ -193,7 +198,7 @@ fn a_position_is_refused_after_a_restore_also_after_a_second_one_of_the_same_bac
     let backup = places.dir.path().join("backup");
     let start = || {
         places
-            .sole_founder()
+            .sole_initial_member()
             .start(Words::default())
             .expect("it starts")
     };
@@ -205,7 +210,10 @@ fn a_position_is_refused_after_a_restore_also_after_a_second_one_of_the_same_bac
         old.push(commit_and_position(&node, b"lost"));
         node.shutdown().expect("it ends");
         fs::remove_dir_all(places.data_dir(0)).expect("removed");
-        places.sole_founder().restore(&backup).expect("restored");
+        places
+            .sole_initial_member()
+            .restore(&backup)
+            .expect("restored");
         node = start();
         let own = commit_and_position(&node, b"new");
         while commit(&node, b"new").index < old[old.len() - 1].index() {}
@@ -427,7 +435,7 @@ fn a_read_before_the_replay_names_the_last_entry_of_the_state_on_disk() {
             },
             SessionLimits::default(),
         );
-        places.founder(at).start(machine).expect("it starts")
+        places.initial_member(at).start(machine).expect("it starts")
     };
     let (nodes, plain) = ([0, 1, 2].map(start), request(Request::Plain, ""));
     let last = commit(&nodes[0], &plain).index;

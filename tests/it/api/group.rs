@@ -268,7 +268,7 @@ fn acknowledged_commands_survive_the_failure_of_the_leader() {
     for threads in PLANS {
         let mut three = Rig::new();
         let start = |three: &mut Rig, at: usize, fatal: u8| {
-            let (builder, journal) = (three.places.founder(at), Journal::default());
+            let (builder, journal) = (three.places.initial_member(at), Journal::default());
             let machine = Mortal(journal.clone(), fatal);
             let node = builder.threads(threads.clone()).start(machine);
             three.insert(at as u32 + 1, node.expect("the node starts"), journal);

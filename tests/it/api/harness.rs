@@ -126,21 +126,23 @@ impl Places {
         self.path(self.members[at].id.0)
     }
 
-    /// The builder of the founder `members[at]`.
-    pub(super) fn founder(&self, at: usize) -> Builder {
+    /// The builder of the initial member `members[at]`.
+    pub(super) fn initial_member(&self, at: usize) -> Builder {
         placed(&self.members[at], &self.data_dir(at), &self.members)
     }
 
-    /// The builder of the first member, which founds a group alone.
-    pub(super) fn sole_founder(&self) -> Builder {
+    /// The builder of the first member, which bootstraps a group alone.
+    pub(super) fn sole_initial_member(&self) -> Builder {
         placed(&self.members[0], &self.data_dir(0), &self.members[..1])
     }
 
     pub(super) fn start(&self, at: usize, machine: impl StateMachine) -> Node {
-        self.founder(at).start(machine).expect("the node starts")
+        self.initial_member(at)
+            .start(machine)
+            .expect("the node starts")
     }
 
-    /// The builder of a founder with a short log.
+    /// The builder of an initial member with a short log.
     pub(super) fn builder(&self, id: u32) -> Builder {
         self.builder_with(id, self.members.clone())
     }

@@ -133,14 +133,17 @@ fn a_directory_that_has_not_run_refuses_an_old_state() {
     }
 
     let says = "nothing has been applied from it";
-    assert_refused(|| places.founder(0), &machines[0], says);
+    assert_refused(|| places.initial_member(0), &machines[0], says);
     places.wipe(0);
     let joiner = || placed(&places.members[0], &places.data_dir(0), &[]);
     assert_refused(joiner, &machines[0], says);
     places.wipe(0);
     for (at, machine) in machines.iter().enumerate() {
-        places.founder(at).restore(&backup).expect("it is restored");
-        assert_refused(|| places.founder(at), machine, says);
+        places
+            .initial_member(at)
+            .restore(&backup)
+            .expect("it is restored");
+        assert_refused(|| places.initial_member(at), machine, says);
     }
 
     let nodes = [0, 1, 2].map(|at| places.start(at, OnDisk::default()));
@@ -152,7 +155,7 @@ fn a_directory_that_has_not_run_refuses_an_old_state() {
     lead(&nodes, 1);
     nodes[2].shutdown().expect("an orderly end");
     places.wipe(2);
-    let builder = || places.founder(2).rejoin_with_empty_dir(true);
+    let builder = || places.initial_member(2).rejoin_with_empty_dir(true);
     for _ in 0..2 {
         let node = builder()
             .start(machines[2].clone())
@@ -171,7 +174,7 @@ fn a_state_whose_last_entry_is_not_that_of_the_log_is_refused() {
     nodes[2].shutdown().expect("an orderly end");
     machines[2].switch_history();
     assert_refused(
-        || places.founder(2),
+        || places.initial_member(2),
         &machines[2],
         "the log has another entry",
     );
@@ -204,7 +207,7 @@ fn a_state_ahead_of_the_log_answers_only_after_its_last_entry_was_compared() {
     lead(&nodes, 1);
     let rejoin = || {
         places.wipe(2);
-        let builder = places.founder(2).rejoin_with_empty_dir(true);
+        let builder = places.initial_member(2).rejoin_with_empty_dir(true);
         builder
             .start(machines[2].clone())
             .expect("the operator vouches for it")
@@ -237,7 +240,7 @@ fn a_node_that_rejoins_with_its_state_restarts_while_it_waits_to_join() {
     places.wipe(2);
     // Far more entries than a log can lack by a power failure.
     let index = std::mem::replace(&mut machines[2].saved().index, 1 << 40);
-    let builder = places.founder(2).rejoin_with_empty_dir(true);
+    let builder = places.initial_member(2).rejoin_with_empty_dir(true);
     let node = builder.start(machines[2].clone()).expect("it starts");
     node.shutdown().expect("an orderly end");
     let [_first, node] = [0, 2].map(|at| places.start(at, machines[at].clone()));
@@ -272,7 +275,11 @@ fn a_reset_of_the_members_refuses_a_state_with_an_entry_that_the_log_had_lost() 
     log.reset_members(&recovered).expect("it is a member");
     log.close().expect("it is closed");
     machines[0].saved().index = recovered.last_index + 1;
-    assert_refused(|| places.founder(0), &machines[0], "the members were reset");
+    assert_refused(
+        || places.initial_member(0),
+        &machines[0],
+        "the members were reset",
+    );
 }
 
 /// Lets the leader add a learner that never runs.
@@ -306,7 +313,7 @@ fn a_state_ahead_of_its_log_keeps_the_members_of_the_gap() {
         let mut places = Places::new();
         let machines = [(); 3].map(|()| OnDisk::default());
         let start = |places: &Places, at: usize| {
-            let builder = short_log(places.founder(at));
+            let builder = short_log(places.initial_member(at));
             builder.start(machines[at].clone()).expect("it starts")
         };
         let mut nodes = [0, 1, 2].map(|at| start(&places, at));
@@ -340,7 +347,7 @@ fn a_snapshot_of_another_history_does_not_replace_the_log_at_the_next_start() {
     places.members.truncate(2);
     places.members[1].votes = false;
     let start = |at: usize| {
-        let builder = short_log(places.founder(at));
+        let builder = short_log(places.initial_member(at));
         builder.start(Tally::default()).expect("it starts")
     };
     let commit_in_a_new_term = || {
@@ -377,7 +384,7 @@ const START_EMPTY: &str = "start that node empty";
 /// A stopped group of three voters, of which the last has lost its directory.
 fn group_with_a_wiped_voter(follows_list: bool) -> Places {
     let places = Places::new();
-    let nodes = start_all([0, 1, 2].map(|at| places.founder(at).follow_list(follows_list)));
+    let nodes = start_all([0, 1, 2].map(|at| places.initial_member(at).follow_list(follows_list)));
     commit(&nodes[0], b"+");
     until("all have their seats and the command", || {
         let is_ready = |it: Status| it.open_seats.is_empty() && it.applied > 2;
@@ -415,8 +422,13 @@ fn until_advised(nodes: &[Node], advice: &str, wrong: &str) {
 fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
     for follows_list in [false, true] {
         let places = group_with_a_wiped_voter(follows_list);
-        let founder = |at| places.founder(at).follow_list(follows_list);
-        let start = || start_all([founder(0), founder(2).rejoin_with_empty_dir(!follows_list)]);
+        let initial_member = |at| places.initial_member(at).follow_list(follows_list);
+        let start = || {
+            start_all([
+                initial_member(0),
+                initial_member(2).rejoin_with_empty_dir(!follows_list),
+            ])
+        };
         let nodes = start();
         until_advised(&nodes, START_THE_VOTERS, "--rejoin");
         until("the empty voter has given up founding", || {
@@ -432,10 +444,10 @@ fn a_node_that_already_rejoins_is_not_told_to_rejoin() {
 #[test]
 fn an_excluded_node_is_told_to_start_empty_although_it_wants_to_rejoin() {
     let places = group_with_a_wiped_voter(false);
-    let nodes = start_all([places.founder(0), places.founder(2)]);
+    let nodes = start_all([places.initial_member(0), places.initial_member(2)]);
     until("it is excluded", || nodes[1].status().excluded.is_some());
     stop_all(&nodes);
-    let excluded = places.founder(2).rejoin_with_empty_dir(true);
-    let nodes = start_all([places.founder(0), excluded]);
+    let excluded = places.initial_member(2).rejoin_with_empty_dir(true);
+    let nodes = start_all([places.initial_member(0), excluded]);
     until_advised(&nodes, START_EMPTY, START_THE_VOTERS);
 }

@@ -532,9 +532,9 @@ fn a_member_whose_name_does_not_resolve_costs_only_its_own_group_that_member() {
     reply.expect("it is connected again");
 }
 
-/// The second founding has the same cluster and group, but other members.
+/// The second bootstrap has the same cluster and group, but other members.
 #[test]
-fn a_group_that_was_founded_twice_does_not_mix() {
+fn a_group_that_was_bootstrapped_twice_does_not_mix() {
     let hosts = Rig::three_hosts();
     let steady = hosts.open_all(2);
     let three = [0, 1].map(|at| {
@@ -548,7 +548,7 @@ fn a_group_that_was_founded_twice_does_not_mix() {
     ];
     let stray = group_on(&hosts.hosts[2], 1, &other).start(Machine::default());
     let stray = stray.expect("its directory is empty");
-    // It has no entries, and the other side has: it gives up its own founding.
+    // It has no entries, and the other side has: it gives up its own bootstrap.
     until("it has dropped its own members", || {
         stray.status().members.list.len() != other.len()
     });

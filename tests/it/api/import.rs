@@ -22,7 +22,7 @@ fn write(places: &Places, mut machine: impl StateMachine, origin: BackupOrigin) 
 }
 
 #[test]
-fn founders_and_a_later_member_have_the_existing_data() {
+fn initial_members_and_a_later_member_have_the_existing_data() {
     // The second state ends with a full chunk.
     for (index, term, bytes) in [(1, 1, 100_000), (1 << 59, 1 << 59, 128 << 10)] {
         let mut places = Places::new();

@@ -29,7 +29,7 @@ impl StateMachine for SlowStart {
 fn the_term_for_decisions_follows_leader_start() {
     let (places, (sender, calls)) = (Places::new(), mpsc::sync_channel(0));
     let node = places
-        .sole_founder()
+        .sole_initial_member()
         .start(SlowStart(sender))
         .expect("it starts");
     let term = calls.recv_timeout(DEADLINE).expect("elected");

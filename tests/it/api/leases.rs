@@ -102,7 +102,7 @@ fn keep_alives_pass_the_commands_that_wait_for_an_overloaded_leader() {
 fn keep_alives_go_on_while_the_state_machine_answers_none() {
     let (places, journal) = (Places::new(), Journal::default());
     let machine = Sessions::new(Machine::new(&journal), SessionLimits::default());
-    let builder = places.sole_founder().proposal_timeout(10 * DEADLINE);
+    let builder = places.sole_initial_member().proposal_timeout(10 * DEADLINE);
     let node = builder.start(machine).expect("it starts");
     let mut holder = Session::open([node.clone()], DEADLINE).expect("opened");
     let (gate, _load) = (journal.shut(), fill(&node));

@@ -196,7 +196,7 @@ fn a_slow_command_does_not_hold_back_the_answers_before_it() {
     }
     for threads in PLANS {
         let places = Places::new();
-        let builder = places.sole_founder().threads(threads);
+        let builder = places.sole_initial_member().threads(threads);
         let (test, waits) = mpsc::channel();
         let node = builder.start(Waiting(waits)).expect("the node starts");
         node.wait_for_leader(DEADLINE).expect("it leads");

@@ -167,7 +167,7 @@ pub(super) fn start_single(
     places: &Places,
     machine: impl StateMachine,
 ) -> Result<Node, StartError> {
-    short_log(places.sole_founder()).start(machine)
+    short_log(places.sole_initial_member()).start(machine)
 }
 
 /// Fills three segments with 24 commands, and takes two snapshots: the log is compacted up to the
@@ -187,7 +187,7 @@ fn a_state_without_snapshots_keeps_its_log_for_the_peers() {
             lacks_snapshots: true,
             ..Tally::on(&disks[at])
         };
-        short_log(places.founder(at))
+        short_log(places.initial_member(at))
             .start(machine)
             .expect("it starts")
     };
@@ -214,7 +214,7 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
             padding: 1 << 20,
             ..Tally::on(&disks[at])
         };
-        short_log(places.founder(at))
+        short_log(places.initial_member(at))
             .start(machine)
             .expect("it starts")
     };
@@ -257,7 +257,7 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
     let mut file = std::fs::File::create(&backup).expect("created");
     nodes[0].export_snapshot(&mut file).expect("exported");
     let elsewhere = Places::new();
-    let builder = elsewhere.sole_founder();
+    let builder = elsewhere.sole_initial_member();
     builder.restore(&backup).expect("restored");
     let restored = builder
         .start(Tally::on(&Arc::default()))
@@ -266,7 +266,7 @@ fn the_state_is_copied_only_for_a_follower_or_a_backup() {
 }
 
 #[test]
-fn a_founder_from_a_backup_restarts_before_it_meets_a_peer() {
+fn an_initial_member_from_a_backup_restarts_before_it_meets_a_peer() {
     let (places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
     let backup = places.dir.path().join("backup");
     let mut existing = Tally {
@@ -280,7 +280,12 @@ fn a_founder_from_a_backup_restarts_before_it_meets_a_peer() {
         &mut file,
     )
     .expect("written");
-    (0..3).for_each(|at| _ = places.founder(at).restore(&backup).expect("restored"));
+    (0..3).for_each(|at| {
+        _ = places
+            .initial_member(at)
+            .restore(&backup)
+            .expect("restored")
+    });
     let start = |at: usize| places.start(at, Tally::on(&disks[at]));
     start(0).shutdown().expect("it ends");
     start(0).abort();
@@ -346,7 +351,7 @@ fn sessions_and_timers_continue_from_a_checkpoint() {
 fn a_checkpoint_ahead_of_its_log_keeps_the_members_settings_and_timers_of_the_gap() {
     let (mut places, disks) = (Places::new(), [(); 3].map(|()| Arc::<Disk>::default()));
     let start = |places: &Places, at: usize| {
-        let builder = short_log(places.founder(at));
+        let builder = short_log(places.initial_member(at));
         let machine = Sessions::new(Tally::on(&disks[at]), SessionLimits::default());
         let metrics = machine.metrics();
         (builder.start(machine).expect("it starts"), metrics)
@@ -621,7 +626,10 @@ fn a_state_beyond_its_only_log_goes_on_as_a_backup() {
     )
     .expect("written");
     places.wipe(0);
-    places.sole_founder().restore(&backup).expect("restored");
+    places
+        .sole_initial_member()
+        .restore(&backup)
+        .expect("restored");
     let node = start_single(&places, Tally::on(&Arc::default())).expect("it starts");
     assert_eq!(read(&node, Consistency::Linearizable), 2);
 }

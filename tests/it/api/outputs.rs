@@ -89,7 +89,7 @@ fn the_scrub_and_the_tool_name_damaged_outputs() {
         "{finding}"
     );
     let builder = places
-        .sole_founder()
+        .sole_initial_member()
         .scrub_every(Duration::from_millis(10))
         .scrub_bytes_per_second(1 << 30);
     let node = builder.start(Words::default()).expect("it starts");
@@ -173,7 +173,7 @@ fn the_only_node_with_an_output_differs_from_each_peer() {
     let places = Places::new();
     let start = |at| {
         places
-            .founder(at)
+            .initial_member(at)
             .start(Partial { has_digest: false })
             .expect("it starts")
     };

@@ -104,9 +104,10 @@ fn start(builder: Builder) -> (Node, Arc<Probe>) {
     (builder.start(probe.machine()).expect("it starts"), probe)
 }
 
-/// Starts the sole founder, which has `count` commands. Returns how many it has applied again.
+/// Starts the sole initial member, which has `count` commands. Returns how many it has applied
+/// again.
 fn replayed(places: &Places, count: u64) -> u64 {
-    let (node, probe) = start(places.sole_founder());
+    let (node, probe) = start(places.sole_initial_member());
     assert_eq!(read(&node, Consistency::Linearizable), count);
     node.abort();
     probe.applied.load(Ordering::SeqCst)
@@ -125,7 +126,7 @@ fn until_interim_snapshot(node: &Node) {
 fn a_start_after_a_shutdown_replays_nothing() {
     for threads in PLANS {
         let places = Places::new();
-        let (node, _) = start(quick(places.sole_founder(), LONG_REPLAY).threads(threads));
+        let (node, _) = start(quick(places.sole_initial_member(), LONG_REPLAY).threads(threads));
         commit(&node, SLOW);
         node.shutdown().expect("an orderly shutdown");
         assert_eq!(replayed(&places, 1), 0);
@@ -135,7 +136,7 @@ fn a_start_after_a_shutdown_replays_nothing() {
 #[test]
 fn a_driver_waits_for_the_last_snapshot() {
     let (places, probe) = (Places::new(), Arc::<Probe>::default());
-    let builder = quick(places.sole_founder(), LONG_REPLAY).driven();
+    let builder = quick(places.sole_initial_member(), LONG_REPLAY).driven();
     let (node, mut driver) = builder.start(probe.machine()).expect("it starts");
     until("it leads", || {
         while driver.poll() {}
@@ -152,7 +153,7 @@ fn a_driver_waits_for_the_last_snapshot() {
 fn no_snapshot_is_taken_of_a_short_log_or_without_the_option() {
     for (is_on, limit) in [(true, 100 * DEADLINE), (false, Duration::ZERO)] {
         let places = Places::new();
-        let (node, _) = start(quick(places.sole_founder(), limit).quick_restart(is_on));
+        let (node, _) = start(quick(places.sole_initial_member(), limit).quick_restart(is_on));
         commit(&node, b"x");
         node.shutdown().expect("an orderly shutdown");
         assert_eq!(replayed(&places, 1), 1);
@@ -162,7 +163,7 @@ fn no_snapshot_is_taken_of_a_short_log_or_without_the_option() {
 #[test]
 fn the_last_snapshot_replaces_a_running_one() {
     let places = Places::new();
-    let (node, probe) = start(quick(places.sole_founder(), LONG_REPLAY));
+    let (node, probe) = start(quick(places.sole_initial_member(), LONG_REPLAY));
     probe.endless.store(1, Ordering::SeqCst);
     commit(&node, SLOW);
     let _pending = node.snapshot().expect("it is taken");
@@ -174,7 +175,7 @@ fn the_last_snapshot_replaces_a_running_one() {
 #[test]
 fn a_last_snapshot_that_takes_too_long_is_abandoned() {
     let places = Places::new();
-    let builder = quick(places.sole_founder(), LONG_REPLAY);
+    let builder = quick(places.sole_initial_member(), LONG_REPLAY);
     let (node, probe) = start(builder.proposal_timeout(Duration::from_secs(5)));
     probe.endless.store(u64::MAX, Ordering::SeqCst);
     commit(&node, SLOW);
@@ -186,8 +187,8 @@ fn a_last_snapshot_that_takes_too_long_is_abandoned() {
 #[test]
 fn the_group_goes_on_while_its_former_leader_writes() {
     let places = Places::new();
-    let founder = |at| start(quick(places.founder(at), LONG_REPLAY));
-    let (nodes, probes): (Vec<_>, Vec<_>) = (0..3).map(founder).unzip();
+    let initial_member = |at| start(quick(places.initial_member(at), LONG_REPLAY));
+    let (nodes, probes): (Vec<_>, Vec<_>) = (0..3).map(initial_member).unzip();
     lead(&nodes, 1);
     commit(&nodes[0], SLOW);
     std::thread::scope(|scope| {
@@ -240,7 +241,7 @@ fn snapshots_follow_the_replay_time_with_pauses() {
         capture_time,
         ..Probe::default()
     });
-    let builder = quick(places.sole_founder(), capture_time);
+    let builder = quick(places.sole_initial_member(), capture_time);
     let node = builder.start(probe.machine()).expect("it starts");
     until("there are two snapshots", || {
         commit(&node, SLOW);
@@ -256,7 +257,7 @@ fn snapshots_follow_the_replay_time_with_pauses() {
 #[test]
 fn a_snapshot_can_be_requested_at_the_index_of_an_interim_one() {
     let places = Places::new();
-    let (node, _) = start(quick(places.sole_founder(), LONG_REPLAY / 10));
+    let (node, _) = start(quick(places.sole_initial_member(), LONG_REPLAY / 10));
     let index = commit(&node, SLOW).index;
     until("a snapshot follows", || node.status().snapshot.taken > 0);
     let requested = until_some("none runs", || match node.snapshot().and_then(answer) {
@@ -270,7 +271,7 @@ fn a_snapshot_can_be_requested_at_the_index_of_an_interim_one() {
 }
 
 fn start_with_short_segments(places: &Places, every_bytes: u64) -> Node {
-    let builder = quick(places.sole_founder(), Duration::ZERO)
+    let builder = quick(places.sole_initial_member(), Duration::ZERO)
         .max_entry_bytes(16 << 10)
         .segment_bytes(64 << 10)
         .snapshot_every_bytes(every_bytes)
@@ -336,7 +337,7 @@ impl StateMachine for Sluggish {
 #[test]
 fn a_long_replay_is_not_logged_as_a_stall() {
     let places = Places::new();
-    let (node, _) = start(places.sole_founder());
+    let (node, _) = start(places.sole_initial_member());
     commit(&node, b"x");
     for _ in 0..8 {
         let pending = [(); 500].map(|()| node.propose(b"x").expect("it is taken"));
@@ -351,7 +352,7 @@ fn a_long_replay_is_not_logged_as_a_stall() {
     let _default = tracing::subscriber::set_default(subscriber.finish());
     let is_slow = Arc::new(AtomicBool::new(true));
     let builder = places
-        .sole_founder()
+        .sole_initial_member()
         .election_timeout(Duration::from_millis(200));
     let (node, mut driver) = builder
         .driven()

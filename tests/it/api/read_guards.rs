@@ -41,7 +41,10 @@ impl StateMachine for Publishes {
 fn a_guard_of_any_consistency_sees_the_last_write_and_holds_up_none() {
     let (places, machine) = (Places::new(), Publishes::default());
     let wrapped = Sessions::new(machine.clone(), SessionLimits::default());
-    let node = places.sole_founder().start(wrapped).expect("it starts");
+    let node = places
+        .sole_initial_member()
+        .start(wrapped)
+        .expect("it starts");
     let mut session = Session::open([node.clone()], DEADLINE).expect("opened");
     let bounded = Consistency::BoundedStaleness {
         max_age: Duration::ZERO,
@@ -73,7 +76,7 @@ fn a_guard_of_any_consistency_sees_the_last_write_and_holds_up_none() {
 fn the_last_view_is_granted_during_a_long_command_and_without_room_for_requests() {
     let (places, machine) = (Places::new(), Publishes::default());
     let node = places
-        .sole_founder()
+        .sole_initial_member()
         .start(machine.clone())
         .expect("it starts");
     commit(&node, b"x");
@@ -101,7 +104,7 @@ fn the_last_view_is_granted_during_a_long_command_and_without_room_for_requests(
 #[test]
 fn a_caller_with_a_reply_finds_its_write_in_the_last_view() {
     let (places, machine) = (Places::new(), Publishes::default());
-    let builder = places.sole_founder();
+    let builder = places.sole_initial_member();
     let node = builder.start(machine.clone()).expect("it starts");
     for written in 1..=500 {
         let index = commit(&node, b"x").index;
@@ -169,7 +172,7 @@ impl InLongCommand {
         let tagged = Vec::from_iter((0..).zip(commands.iter().map(Vec::as_slice)));
         until_some("two commands share a batch", || {
             let (places, machine) = (Places::new(), Commits::default());
-            let node = start(places.sole_founder(), machine.clone());
+            let node = start(places.sole_initial_member(), machine.clone());
             commit(&node, &commands[0]);
             let gate = machine.gate.shut();
             let mut queue = node.completion_queue(|| ()).expect("opened");
@@ -199,7 +202,7 @@ fn the_first_stale_read_after_a_start_does_not_wait_for_a_long_command() {
             machine.view.clone()
         };
         let start = || {
-            let (builder, machine) = (places.sole_founder(), machine.clone());
+            let (builder, machine) = (places.sole_initial_member(), machine.clone());
             machine.view.store(0, SeqCst);
             let node = if has_views {
                 builder.start(Wrapper(machine, view.clone()))

@@ -45,7 +45,7 @@ impl Restless {
         let listener = until_some("its port is free again", || {
             TcpListener::bind(&self.places.members[at].addr).ok()
         });
-        let builder = small(self.places.founder(at));
+        let builder = small(self.places.initial_member(at));
         let journal = Journal::default();
         self.journals[at] = journal.clone();
         let machine = Sessions::new(Machine::new(&journal), limits);

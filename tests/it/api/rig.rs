@@ -184,7 +184,7 @@ impl Rig {
     ) {
         for at in 0..self.places.members.len() {
             let journal = Journal::default();
-            let started = change(self.places.founder(at)).start(machine(&journal));
+            let started = change(self.places.initial_member(at)).start(machine(&journal));
             self.insert(at as u32 + 1, started.expect("the node starts"), journal);
         }
     }

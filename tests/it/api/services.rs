@@ -185,7 +185,7 @@ impl Rolling {
     fn open(&self, at: usize, machine: Lengths) -> Node {
         let builder = self
             .places
-            .founder(at)
+            .initial_member(at)
             .found_with_all(false)
             .segment_bytes(256 << 10)
             .snapshot_every_bytes(400 << 10)

@@ -68,7 +68,7 @@ impl Rig {
         };
         let (machine, journal) = (Sessions::new(dial, limits(sessions)), Journal::default());
         journal.0.sessions.get_or_init(|| machine.metrics());
-        let started = self.places.founder(at).forward(false).start(machine);
+        let started = self.places.initial_member(at).forward(false).start(machine);
         self.insert(at as u32 + 1, started.expect("it starts"), journal);
     }
 
@@ -105,10 +105,10 @@ const DIFFERENT: [Setting; 3] = [(1, 1), (2, 2), (3, 3)];
 #[test]
 fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores() {
     let mut group = Rig::with_settings(DIFFERENT);
-    let founded = group.in_force();
+    let initial = group.in_force();
     assert!(
-        DIFFERENT.iter().any(|one| founded == [*one; 3]),
-        "{founded:?}"
+        DIFFERENT.iter().any(|one| initial == [*one; 3]),
+        "{initial:?}"
     );
     for (at, setting) in DIFFERENT.into_iter().enumerate() {
         if at > 0 {
@@ -116,7 +116,7 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
         }
         group.restart_with_setting(at, setting);
         lead(&group.nodes, at as u32 + 1);
-        assert_eq!(group.in_force(), founded);
+        assert_eq!(group.in_force(), initial);
     }
 
     let backup = group.file("backup");
@@ -127,12 +127,12 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
         group.places.wipe(at);
         group
             .places
-            .founder(at)
+            .initial_member(at)
             .restore(&backup)
             .expect("it is restored");
     }
     (0..3).for_each(|at| group.start_with_setting(at, (9, 9)));
-    assert_eq!(group.in_force(), founded);
+    assert_eq!(group.in_force(), initial);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn stop_after((node, journal): (Node, Journal), last: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_log_that_was_founded_without_settings_gets_them_and_is_replayed_with_the_first_ones() {
+fn a_log_that_was_bootstrapped_without_settings_gets_them_and_is_replayed_with_the_first_ones() {
     let mut places = Places::new();
     places.members.truncate(1);
     let (node, _) = start_configured(&places, &[]);

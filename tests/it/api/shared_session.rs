@@ -15,7 +15,10 @@ fn start(places: &Places, window: u32) -> (Node, Journal, SessionMetrics) {
     let (journal, limits) = (Journal::default(), SessionLimits::default());
     let machine = Sessions::new(Machine::new(&journal), limits.with_window(window));
     let metrics = machine.metrics();
-    let node = places.sole_founder().start(machine).expect("it starts");
+    let node = places
+        .sole_initial_member()
+        .start(machine)
+        .expect("it starts");
     (node, journal, metrics)
 }
 

@@ -146,7 +146,7 @@ impl DurableState for Database {
 }
 
 fn single(places: &Places) -> Builder {
-    short_log(places.sole_founder()).max_replay_time(DEADLINE)
+    short_log(places.sole_initial_member()).max_replay_time(DEADLINE)
 }
 
 fn outputs(node: &Node) -> Vec<String> {

@@ -200,7 +200,8 @@ fn the_directory_stays_locked_while_the_state_machine_holds_an_entry() {
 
     let places = Places::new();
     let ((holds, is_holding), (release, is_released)) = (mpsc::channel(), mpsc::channel());
-    let builder = hasty(places.sole_founder()).threads(ringraft::options::Threads::SeparateApply);
+    let builder =
+        hasty(places.sole_initial_member()).threads(ringraft::options::Threads::SeparateApply);
     let lock = places.data_dir(0).join("group-0/LOCK");
     let node = builder
         .start(Holder(holds, is_released))

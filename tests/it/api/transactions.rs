@@ -120,7 +120,7 @@ impl DurableState for Database {
 }
 
 fn start(places: &Places, machine: impl StateMachine) -> Node {
-    let builder = places.sole_founder().max_replay_time(Duration::MAX);
+    let builder = places.sole_initial_member().max_replay_time(Duration::MAX);
     let node = builder.start(machine).expect("it starts");
     until("it leads", || node.leader_term().is_some());
     node

@@ -97,7 +97,7 @@ impl DurableState for Database {
 }
 
 fn start(places: &Places, at: usize, database: &Database) -> Node {
-    let builder = short_log(places.founder(at));
+    let builder = short_log(places.initial_member(at));
     builder.start(database.clone()).expect("it starts")
 }
 
@@ -106,7 +106,7 @@ fn the_trial_reads_no_state_and_the_log_stays_within_its_bound() {
     const EVERY_BYTES: u64 = 256 << 10;
     let (places, databases) = (Places::new(), Database::three(2000));
     let nodes = [0, 1, 2].map(|at| {
-        let builder = short_log(places.founder(at)).snapshot_every_bytes(Some(EVERY_BYTES));
+        let builder = short_log(places.initial_member(at)).snapshot_every_bytes(Some(EVERY_BYTES));
         builder.start(databases[at].clone()).expect("it starts")
     });
     lead(&nodes, 1);

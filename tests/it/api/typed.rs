@@ -261,7 +261,7 @@ fn writes_go_on_during_a_snapshot_and_a_shutdown_closes_the_session() {
     let (places, state) = (Places::new(), Shop::default());
     let gate = state.gate.shut();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let start = |state| runtime.spawn(Replica::start(places.sole_founder(), state));
+    let start = |state| runtime.spawn(Replica::start(places.sole_initial_member(), state));
     let shop = block_on(start(state)).expect("no panic").expect("started");
     block_on(shop.propose(&add(1))).expect("applied");
     let snapshot = shop.node().snapshot().expect("taken");
@@ -338,7 +338,11 @@ fn a_node_that_lacks_a_new_field_rejects_the_command_too() {
 #[test]
 fn a_forged_seal_stops_no_node_through_any_door() {
     let places = Places::new();
-    let shop = block_on(Replica::start(places.sole_founder(), Shop::default())).expect("started");
+    let shop = block_on(Replica::start(
+        places.sole_initial_member(),
+        Shop::default(),
+    ))
+    .expect("started");
     let (node, forged) = (shop.node().framed(), forge_seal(b"\x02\0\0\x92\x01\x02"));
     let server = node.serve("127.0.0.1:0", &ringraft::ServeOptions::new());
     let server = server.expect("a free port");
@@ -376,7 +380,11 @@ fn a_forged_seal_stops_no_node_through_any_door() {
 #[test]
 fn a_logged_command_that_no_longer_decodes_stops_the_node_and_is_not_lost() {
     let places = Places::new();
-    let shop = block_on(Replica::start(places.sole_founder(), Shop::default())).expect("started");
+    let shop = block_on(Replica::start(
+        places.sole_initial_member(),
+        Shop::default(),
+    ))
+    .expect("started");
     let reply = block_on(shop.node().session().propose(&encode(&add(5))));
     let index = reply.expect("applied").index;
     let log = tempfile::tempdir().expect("a directory");
@@ -387,7 +395,7 @@ fn a_logged_command_that_no_longer_decodes_stops_the_node_and_is_not_lost() {
     std::fs::remove_dir_all(places.data_dir(0)).expect("removed");
     super::copy_dir(&log.path().join("data"), &places.data_dir(0));
 
-    let fault = match block_on(Replica::start(places.sole_founder(), OtherShop {})) {
+    let fault = match block_on(Replica::start(places.sole_initial_member(), OtherShop {})) {
         Ok(other) => {
             block_on(other.read(&(), Consistency::Linearizable)).expect_err("it has stopped");
             block_on(other.shutdown()).expect_err("a fault").to_string()
@@ -398,7 +406,11 @@ fn a_logged_command_that_no_longer_decodes_stops_the_node_and_is_not_lost() {
         fault.contains(&format!("entry {index} has")) && fault.contains("`price`"),
         "{fault}"
     );
-    let shop = block_on(Replica::start(places.sole_founder(), Shop::default())).expect("started");
+    let shop = block_on(Replica::start(
+        places.sole_initial_member(),
+        Shop::default(),
+    ))
+    .expect("started");
     let stock = block_on(shop.read(&"tea".into(), Consistency::Linearizable));
     assert_eq!(stock.expect("answered").value, Some(5));
 }
@@ -414,15 +426,19 @@ fn a_fencing_token_rises_across_a_restore() {
         (index, token.parse::<u128>().expect("a number"))
     };
     let (old, new) = (Places::new(), Places::new());
-    let shop = block_on(Replica::start(old.sole_founder(), Shop::default())).expect("started");
+    let shop =
+        block_on(Replica::start(old.sole_initial_member(), Shop::default())).expect("started");
     let first = fence(&shop);
     let mut backup = tempfile::NamedTempFile::new().expect("a file");
     shop.node().export_snapshot(&mut backup).expect("exported");
     let last = [(); 20].map(|()| fence(&shop))[19];
     block_on(shop.shutdown()).expect("it ends");
 
-    new.sole_founder().restore(backup.path()).expect("restored");
-    let shop = block_on(Replica::start(new.sole_founder(), Shop::default())).expect("started");
+    new.sole_initial_member()
+        .restore(backup.path())
+        .expect("restored");
+    let shop =
+        block_on(Replica::start(new.sole_initial_member(), Shop::default())).expect("started");
     let restored = fence(&shop);
     assert!(restored.0 < last.0, "the indexes repeat");
     assert!(first.1 < last.1 && last.1 < restored.1);

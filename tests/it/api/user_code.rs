@@ -235,11 +235,14 @@ fn live(plan: &Arc<Plan>) -> Outcome {
     )
     .expect("written");
     std::fs::write(&backup, bytes).expect("written");
-    places.sole_founder().restore(&backup).expect("restored");
+    places
+        .sole_initial_member()
+        .restore(&backup)
+        .expect("restored");
     let mut machine = Faulty::new(plan);
     machine.snapshot_version = u16::from(plan.method == "migrate");
     let builder = places
-        .sole_founder()
+        .sole_initial_member()
         .election_timeout(Duration::from_millis(100));
     let node = match builder.start(wrapped(machine)) {
         Ok(node) => node,
@@ -370,7 +373,7 @@ fn the_trial_of_a_snapshot_fails_like_any_other_snapshot() {
 fn a_captured_state_is_called_although_its_file_cannot_be_created() {
     let (places, plan) = (Places::new(), Arc::<Plan>::default());
     let node = places
-        .sole_founder()
+        .sole_initial_member()
         .start(Sessions::new(Faulty::new(&plan), SessionLimits::default()))
         .expect("it starts");
     Session::open([node.clone()], DEADLINE).expect("opened");

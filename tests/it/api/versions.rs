@@ -271,11 +271,11 @@ fn a_rolling_upgrade_under_load_can_go_back_until_all_switch_at_one_index() {
 }
 
 #[test]
-fn a_new_group_has_the_lowest_version_of_its_founders_before_the_first_command() {
-    // The third founder has an open seat.
+fn a_new_group_has_the_lowest_version_of_its_initial_members_before_the_first_command() {
+    // The third initial member has an open seat.
     let places = Places::new();
     let nodes = [(0, 2), (1, 3)].map(|(at, version)| {
-        let builder = places.founder(at).found_with_all(false);
+        let builder = places.initial_member(at).found_with_all(false);
         builder.start(release(version)).expect("it starts")
     });
     let first = commit(&nodes[0], &[2]);
@@ -310,7 +310,7 @@ fn a_listed_learner_holds_the_version_back_only_once_it_has_run() {
     learner.shutdown().expect("an orderly end");
 
     // The voter's directory remembers it.
-    restart(&mut voter[0], places.founder(0), release(2));
+    restart(&mut voter[0], places.initial_member(0), release(2));
     until_held_back(&voter, 2);
     assert_eq!(commit(&voter[0], &[0]).bytes, [1]);
 }

@@ -25,11 +25,11 @@ impl Holder {
         let (disk, places) = (SmallDisk::mount(32)?, Places::new());
         let learner = Member::learner(places.members[1].id, &places.members[1].addr);
         let members = [places.members[0].clone(), learner];
-        let open = |at: usize, path, founders: &[Member]| {
+        let open = |at: usize, path, initial_members: &[Member]| {
             let host = host_builder(&members[at], path);
             let host = host.start().expect("the host starts");
             // The hold outlasts the test without any sign of the learner.
-            let node = group_on(&host, 1, founders)
+            let node = group_on(&host, 1, initial_members)
                 .election_timeout(Duration::from_secs(60))
                 .proposal_timeout(Duration::from_secs(60))
                 .heartbeat(Duration::from_millis(100))

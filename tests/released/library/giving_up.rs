@@ -1,6 +1,6 @@
 //! `giving-up.tar.gz`: two directories of a group that had lost records, and crashed while it gave
-//! up founding. Both have a marked file `heal`. `before` has the old `identity`, and `after` the
-//! new one.
+//! up bootstrapping. Both have a marked file `heal`. `before` has the old `identity`, and `after`
+//! the new one.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ const CLUSTER: u64 = 0xC1;
 const LOST_INDEX: u64 = 9;
 
 #[test]
-fn a_stored_loss_ends_only_if_the_directory_has_given_up_founding() {
+fn a_stored_loss_ends_only_if_the_directory_has_given_up_bootstrapping() {
     for release in Release::since("3b790237") {
         let golden = release.unpack("giving-up");
         for (name, expected) in [("before", Some(LOST_INDEX)), ("after", None)] {
@@ -35,11 +35,12 @@ fn record() {
     for name in ["before", "after"] {
         let (group, mut options) = (dir.path().join(name), Options::default());
         let founders = [1, 2, 3].map(|id| Member::voter(NodeId(id), format!("127.0.0.1:{id}")));
-        options.founding = Some(Membership::new(HistoryId(1), 0, founders.into()).expect("valid"));
+        options.initial_membership =
+            Some(Membership::new(HistoryId(1), 0, founders.into()).expect("valid"));
         let opened = Log::open(Disk::new(&group), options, CLUSTER, 0, NodeId(1));
         let mut log = opened.expect("it opens").0;
         log.lost_records(LOST_INDEX, 2).expect("written");
-        let give_up = || log.life_cycle_files().give_up_founding(CLUSTER, 5);
+        let give_up = || log.life_cycle_files().give_up_bootstrapping(CLUSTER, 5);
 
         let obstacle = group.join("identity.tmp");
         fs::create_dir(&obstacle).expect("created");

@@ -27,7 +27,7 @@
 //! | case | what it adds |
 //! |---|---|
 //! | `feed` | like `timers`, on three nodes: outputs, ends of sessions, positions and named holds |
-//! | `seats` | the open seat of a founder that has never run, and therefore no runs |
+//! | `seats` | the open seat of an initial member that has never run, and therefore no runs |
 //!
 //! From 20d35f97 on, the directories have commit indexes and confirmed addresses, and there are
 //! these cases:
@@ -93,7 +93,7 @@ struct Case {
     /// Node `id` has the port `ports + id`.
     ports: u16,
     founders: Vec<u32>,
-    /// The nodes that run. Those that are no founders have joined.
+    /// The nodes that run. Those that are not initial members have joined.
     nodes: Vec<u32>,
     sessions: bool,
     is_on_disk: bool,
@@ -658,7 +658,7 @@ fn assert_notes_from(index: u64, node: &Node, expected: &[String]) {
 }
 
 #[test]
-fn the_stored_seats_name_the_directories_and_the_absent_founder_takes_its_own() {
+fn the_stored_seats_name_the_directories_and_the_absent_initial_member_takes_its_own() {
     with_case("7fd74fe4", "seats", |mut case, dir| {
         let stored = inspect(&dir.join("1/group-0")).expect("read");
         let seats = stored.membership_in_force().expect("members");

@@ -306,7 +306,7 @@ fn write_offline_backup(case: &mut Case, mut group: Group, dir: &Path) {
     case.backups.push(("offline.backup".into(), group));
 }
 
-/// Deletes the last two groups, and founds the first of them again.
+/// Deletes the last two groups, and bootstraps the first of them again.
 fn delete_groups(case: &mut Case, running: &mut Running) {
     let host = &running.hosts[0];
     for _ in 0..2 {

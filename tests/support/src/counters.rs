@@ -52,7 +52,7 @@ struct Server {
     client: SocketAddr,
     data: PathBuf,
     more: Vec<String>,
-    /// The servers through which this server joins the cluster. A founder has none.
+    /// The servers through which this server joins the cluster. An initial member has none.
     contacts: Vec<usize>,
     /// A command that runs the server, such as `unshare --time`; empty for none.
     launcher: Vec<String>,
@@ -161,12 +161,12 @@ impl Cluster {
 
     /// Like [`prepare`](Cluster::prepare), but only the first servers found the cluster. The others
     /// know them, and join it.
-    pub fn prepare_to_grow(founders: usize, count: usize) -> Self {
+    pub fn prepare_to_grow(initial_members: usize, count: usize) -> Self {
         let mut cluster = Self::prepare(count);
-        let founder_ids = Vec::from_iter(1..=founders);
-        cluster.members = cluster.list_of(&founder_ids);
-        for server in &mut cluster.servers[founders..] {
-            server.contacts.clone_from(&founder_ids);
+        let initial_ids = Vec::from_iter(1..=initial_members);
+        cluster.members = cluster.list_of(&initial_ids);
+        for server in &mut cluster.servers[initial_members..] {
+            server.contacts.clone_from(&initial_ids);
         }
         cluster
     }

@@ -2,8 +2,8 @@
 //! The leader changes the members when a majority of the voters has the new list, as it does for
 //! any server.
 //!
-//! An empty node founds its group with the list of its start. So a pod without entries starts its
-//! process again.
+//! An empty node bootstraps its group with the list of its start. So a pod without entries starts
+//! its process again.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;

@@ -121,7 +121,7 @@ fn the_alarms_for_a_wrong_directory_end_with_the_right_one_or_a_removal() {
 }
 
 #[test]
-fn the_alarms_for_a_late_founder_end_when_it_runs() {
+fn the_alarms_for_a_late_initial_member_end_when_it_runs() {
     let mut cluster = Cluster::prepare(3);
     (1..=2).for_each(|id| cluster.start_node(id));
     until("the tool names the missing founder and the remedy", || {

@@ -320,7 +320,7 @@ fn a_changed_member_list_is_ignored_and_another_node_id_refused() {
         .expect("three members")
         .0
         .to_owned();
-    // The list founds an empty directory, and no other.
+    // The list bootstraps an empty directory, and no other.
     cluster.start_with(1, &shorter);
     cluster.until_logs(1, "list of members ignored");
     assert_eq!(cluster.incr(1, "a"), 2, "all three are members");

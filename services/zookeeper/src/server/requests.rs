@@ -300,8 +300,9 @@ impl Server {
             return Ok(Taken::Yes);
         }
         // The first leader names the servers within a moment, and clients read them first.
-        let is_founded = self.config.servers.is_empty() || !self.clients.servers.text.is_empty();
-        if !self.has_seen_leader || !is_founded || !self.is_history_settled() {
+        let is_bootstrapped =
+            self.config.servers.is_empty() || !self.clients.servers.text.is_empty();
+        if !self.has_seen_leader || !is_bootstrapped || !self.is_history_settled() {
             self.clients.slots.retry_later(at);
             return Ok(Taken::Later);
         }

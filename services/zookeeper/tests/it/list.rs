@@ -324,7 +324,7 @@ fn a_line_that_leads_to_another_ensemble_changes_neither() {
 }
 
 #[test]
-fn founders_may_spell_their_addresses_differently() {
+fn initial_members_may_spell_their_addresses_differently() {
     let mut site = Site::new("");
     site.start(&[1, 2], &[1, 2]);
     for id in [1, 2] {
@@ -343,7 +343,7 @@ fn founders_may_spell_their_addresses_differently() {
 }
 
 #[test]
-fn a_server_that_was_killed_before_its_directory_had_an_owner_founds_the_ensemble() {
+fn a_server_that_was_killed_before_its_directory_had_an_owner_bootstraps_the_ensemble() {
     let mut site = Site::new("");
     let node_dir = site.servers.processes.path(1).join("ringraft");
     fs::create_dir_all(&node_dir).expect("a directory");
@@ -365,7 +365,7 @@ fn an_empty_folder_of_its_own_does_not_let_a_server_begin_without_zookeepers_dat
 }
 
 #[test]
-fn a_server_whose_myid_was_corrected_founds_the_ensemble() {
+fn a_server_whose_myid_was_corrected_bootstraps_the_ensemble() {
     let mut site = Site::new("");
     site.start(&[2], &[1, 2]);
     (site.servers).until("it runs", || site.servers.ask(2, "ruok"));

@@ -36,7 +36,7 @@ pub(crate) enum NewGroup {
         history: HistoryId,
         parent: HistoryId,
     },
-    /// The node founds no group, forgets its peers, and waits to join a group of this cluster.
+    /// The node bootstraps no group, forgets its peers, and waits to join a group of this cluster.
     /// `list` stands for the node's list of members. `generation`: the group's generation, if later
     /// than the host's.
     GivenUp {
@@ -167,8 +167,8 @@ impl<D: Dir> PeerFiles<D> {
         1
     }
 
-    /// Whether the node has begun to go on alone, or given up founding, since the last call. If so,
-    /// the messages that have arrived from its former peers do not count.
+    /// Whether the node has begun to go on alone, or given up bootstrapping, since the last call.
+    /// If so, the messages that have arrived from its former peers do not count.
     pub(crate) fn take_reset(&mut self) -> bool {
         std::mem::take(&mut self.has_reset)
     }
@@ -187,7 +187,7 @@ impl<D: Dir> PeerFiles<D> {
             }) => {
                 self.has_reset = true;
                 self.known.reset(HistoryId::NONE)?;
-                self.files.give_up_founding(cluster, list)?;
+                self.files.give_up_bootstrapping(cluster, list)?;
                 if let (Some(generation), Some(set)) = (generation, &self.set_generation) {
                     set(generation)?;
                 }

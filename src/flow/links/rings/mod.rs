@@ -370,7 +370,7 @@ pub(crate) enum PeerEvent {
     /// A follower's report to its leader.
     Delays(Delays),
     /// `incarnation` identifies the peer's directory. `has_joined`: the directory has neither
-    /// founded the group nor begun with the group's backup.
+    /// bootstrapped the group nor begun with the group's backup.
     Up {
         incarnation: Incarnation,
         has_joined: bool,

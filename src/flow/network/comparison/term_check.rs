@@ -23,7 +23,7 @@
 //! Appends do not wait for the check, and a lost message is not repeated. A difference in compacted
 //! entries shows only in the digests.
 //!
-//! The exception is entry 1 of a tentative history. Two foundings by the same list both begin in
+//! The exception is entry 1 of a tentative history. Two bootstraps with the same list both begin in
 //! term 1, so their logs seem to match. A tentative node therefore takes no append until its leader
 //! has answered for that entry, which it always does.
 

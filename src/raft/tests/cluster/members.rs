@@ -35,14 +35,16 @@ impl Cluster {
     fn membership_at(&self, log: &Log, index: u64) -> (u64, &Membership) {
         let mut earlier = self.memberships.range(..(index + 1, 0));
         let last = earlier.rfind(|((at, id), _)| log.get(*at).is_some_and(|it| it.id == *id));
-        last.map_or((0, &self.founding), |(entry, members)| (entry.0, members))
+        last.map_or((0, &self.initial_membership), |(entry, members)| {
+            (entry.0, members)
+        })
     }
 
     /// The membership at entry `base` of a node's log, and all later ones.
     pub(crate) fn memberships_since(&self, id: u64, base: u64) -> Vec<(u64, Membership)> {
         let log = &self.node(id).log;
         let mut all = match self.membership_at(log, base).0 {
-            0 if self.node(id).knows_founders => vec![(0, self.founding.clone())],
+            0 if self.node(id).knows_initial_members => vec![(0, self.initial_membership.clone())],
             0 => vec![(0, Membership::default())],
             index => self.memberships_in(id, index - 1, log.between(index - 1, index)),
         };

@@ -262,7 +262,7 @@ pub(crate) struct Node {
     /// gone.
     pub since: u64,
     /// False for a node that joins, until a snapshot tells it the members.
-    pub knows_founders: bool,
+    pub knows_initial_members: bool,
 }
 
 impl Node {

@@ -155,7 +155,7 @@ impl World {
         // Some logs are compacted, always up to the received snapshot. A node that joins takes no
         // snapshot before it knows the members.
         let mut base = self.cluster.node(id).disk.snapshot.last();
-        if self.chance(200) && self.cluster.founding.has(node_id(id)) {
+        if self.chance(200) && self.cluster.initial_membership.has(node_id(id)) {
             let (log, committed) = (&self.cluster.node(id).disk.log, &self.cluster.committed);
             let most = (base..=committed.last()).rfind(|at| log.chain(*at) == committed.chain(*at));
             base += self.rng.below(most.unwrap_or(base) - base + 1);
@@ -201,7 +201,7 @@ impl World {
         let cluster = &self.cluster;
         cluster.nodes.values().all(|node| node.disk.lost.is_none())
             && !self.has_changes
-            && cluster.founding.voters.len() >= 3
+            && cluster.initial_membership.voters.len() >= 3
             && cluster.node(id).disk.log.last() > 0
     }
 

@@ -70,10 +70,10 @@ impl Testbed<'_> {
         self.set_fault(Fault::Down, &[LEADER], false)?;
         self.run_for(2 * ELECTION_US)?;
         self.clients.stop();
-        let count = self.terms() - self.founding_terms;
+        let count = self.terms() - self.initial_terms;
         let facts = format!("{count} new terms for {led} leaders");
         self.require(ELECTS_ONCE, (led..=led + led / 4).contains(&count), facts)?;
-        self.founding_terms += count;
+        self.initial_terms += count;
         self.check_quiesces()
     }
 

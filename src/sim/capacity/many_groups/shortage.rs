@@ -121,7 +121,7 @@ impl Testbed<'_> {
                 drop(self.node(at).transfer_leadership(Some(to)));
             }
             self.run_for(ELECTION_US / 2)?;
-            self.founding_terms = self.terms();
+            self.initial_terms = self.terms();
         }
         self.threads(LEADER).stalls.fill(StallWatch::default());
         Ok(())
@@ -145,7 +145,7 @@ impl Testbed<'_> {
 
     /// The new terms, apart from those of [`Testbed::stall_transfers`].
     fn elections(&self) -> u64 {
-        self.terms() - self.founding_terms - self.stall_transfers()
+        self.terms() - self.initial_terms - self.stall_transfers()
     }
 
     pub(super) fn check_leaders_stay(&mut self) -> CheckResult {

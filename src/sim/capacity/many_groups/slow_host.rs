@@ -129,7 +129,7 @@ impl Testbed<'_> {
         let facts = format!("the host wins {won} groups; it has been slow: {reports_slow}");
         self.require(ACTS_ON_REPORT, won == 0 || !reports_slow, facts)?;
         // A split vote costs a second term, and so do entries that arrive after a pre-vote.
-        let count = self.terms_on_sound_host() - self.founding_terms;
+        let count = self.terms_on_sound_host() - self.initial_terms;
         let facts = format!("{count} new terms in {groups} groups");
         self.require(LOSES_LEADERS, count <= 2 * groups, facts)
     }

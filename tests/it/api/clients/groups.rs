@@ -49,13 +49,22 @@ impl Rig {
         Self::shards(1..=count, &ServeOptions::new())
     }
 
-    /// The builder of a group on the host `at`, with the hosts `founders` as its list.
-    pub(super) fn group_among(&self, at: usize, id: u32, founders: &[usize]) -> Builder<Group> {
-        let list = Vec::from_iter(founders.iter().map(|at| self.places.members[*at].clone()));
+    /// The builder of a group on the host `at`, with the hosts `initial_members` as its list.
+    pub(super) fn group_among(
+        &self,
+        at: usize,
+        id: u32,
+        initial_members: &[usize],
+    ) -> Builder<Group> {
+        let list = Vec::from_iter(
+            initial_members
+                .iter()
+                .map(|at| self.places.members[*at].clone()),
+        );
         group_on(&self.hosts[at], id, &list).election_timeout(Duration::from_millis(300))
     }
 
-    /// Founds a group on these hosts.
+    /// Bootstraps a group on these hosts.
     pub(super) fn open_on(&self, id: u32, on: &[usize]) -> Vec<Node> {
         let open = |at: &usize| self.group_among(*at, id, on).start(echo());
         let nodes: Result<_, _> = on.iter().map(open).collect();
@@ -442,7 +451,7 @@ fn the_client_of_a_single_group_does_not_go_to_a_restored_copy() {
     let mut file = std::fs::File::create(&backup).expect("created");
     let exported = original.nodes[0].export_snapshot(&mut file);
     exported.expect("exported");
-    let builder = || places.sole_founder().cluster("orders");
+    let builder = || places.sole_initial_member().cluster("orders");
     builder().restore(&backup).expect("restored");
     let copy = builder().start(echo()).expect("it starts");
     let port = copy.serve("127.0.0.1:0", &ServeOptions::new());

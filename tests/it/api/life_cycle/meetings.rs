@@ -288,7 +288,7 @@ fn a_node_shows_another_history_that_dials_it_under_any_id_until_that_ends() {
 }
 
 #[test]
-fn founders_serve_when_another_cluster_has_left_the_address_of_the_third() {
+fn initial_members_serve_when_another_cluster_has_left_the_address_of_the_third() {
     let mut site = Rig::unnamed(false).with_majority();
     let other = start_history(&site, 7, &site.addrs[&3], "other");
     for id in [1, 2] {
@@ -382,7 +382,7 @@ fn a_node_from_a_trial_stops_no_group_with_data() {
 }
 
 #[test]
-fn a_founder_without_commands_takes_no_entry_of_another_founding() {
+fn an_initial_member_without_commands_takes_no_entry_of_another_bootstrap() {
     let mut site = Rig::unnamed(false).with_majority();
     site.start_all("1 2 3", "1 2 3");
     until("it has its seat", || {

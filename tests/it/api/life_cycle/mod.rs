@@ -1,4 +1,4 @@
-//! Operators' changes of lists and directories: founding, growing and shrinking by restarts, lost
+//! Operators' changes of lists and directories: bootstrap, growing and shrinking by restarts, lost
 //! and earlier directories.
 
 mod meetings;
@@ -31,7 +31,7 @@ impl Rig {
         self
     }
 
-    /// Three founders with one command.
+    /// Three initial members with one command.
     fn bootstrapped(follows: bool) -> Self {
         let mut site = Self::unnamed(follows);
         site.start_all("1 2 3", "1 2 3");
@@ -170,7 +170,7 @@ fn two_of_three_found_a_cluster_and_the_third_follows() {
     let mut site = Rig::unnamed(true).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
-    // A group that has begun does not wait for its late founder, also with the default.
+    // A group that has begun does not wait for its late initial member, also with the default.
     site.untune();
     site.start_all("1 2", "1 2 3");
     site.until_all_have(1);
@@ -230,7 +230,7 @@ fn a_restored_majority_waits_for_all_voters_also_after_a_restart() {
 }
 
 #[test]
-fn a_group_that_was_founded_over_a_member_of_another_stops() {
+fn a_group_that_was_bootstrapped_over_a_member_of_another_stops() {
     let mut site = Rig::unnamed(true).with_majority();
     site.start(1, "1");
     commit(site.node(1), b"first");
@@ -253,7 +253,7 @@ fn a_group_that_was_founded_over_a_member_of_another_stops() {
 
 #[test]
 fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
-    for founders in ["1 3", "1"] {
+    for initial_members in ["1 3", "1"] {
         let mut site = Rig::unnamed(true);
         site.start(1, "1");
         commit(site.node(1), b"older");
@@ -261,7 +261,7 @@ fn a_node_without_a_leader_does_not_stop_the_directory_that_has_returned() {
         let older = site.file("older");
         std::fs::create_dir(&older).expect("a new name");
         site.swap(1, &older);
-        site.start_all(founders, founders);
+        site.start_all(initial_members, initial_members);
         (0..2).for_each(|_| drop(commit(site.node(1), b"younger")));
         site.start_all("1 3 2", "1 2 3");
         site.until_members("1 2 3");
@@ -331,7 +331,7 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
 }
 
 #[test]
-fn a_restored_group_gets_its_seats_while_a_founder_that_it_has_met_is_away() {
+fn a_restored_group_gets_its_seats_while_an_initial_member_that_it_has_met_is_away() {
     let mut site = Rig::bootstrapped(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     (1..=3).for_each(|id| site.wipe(id));
@@ -505,9 +505,9 @@ fn a_survey_names_a_member_that_belongs_to_another_cluster() {
 
 #[test]
 fn a_member_that_starts_alone_with_an_empty_directory_stops() {
-    for founders in ["1", "1 2 3"] {
+    for initial_members in ["1", "1 2 3"] {
         let mut site = Rig::unnamed(true);
-        site.start_all(founders, founders);
+        site.start_all(initial_members, initial_members);
         commit(site.node(1), b"first");
         site.start_all("1 2 3", "1 2 3");
         site.until_members("1 2 3");
@@ -520,7 +520,7 @@ fn a_member_that_starts_alone_with_an_empty_directory_stops() {
         assert_eq!(
             site.until_excluded(1),
             ExclusionCause::FoundedOver,
-            "{founders}"
+            "{initial_members}"
         );
         assert_eq!(read(site.node(2), Consistency::Linearizable), 1);
     }
@@ -545,7 +545,7 @@ fn a_second_machine_with_a_members_id_displaces_nobody() {
 }
 
 #[test]
-fn a_wiped_founder_and_one_that_has_never_run_overwrite_nothing() {
+fn a_wiped_initial_member_and_one_that_has_never_run_overwrite_nothing() {
     let mut site = Rig::unnamed(true).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");
@@ -635,7 +635,7 @@ fn a_line_that_leads_to_another_cluster_changes_no_member_of_either() {
 }
 
 #[test]
-fn an_empty_node_founds_its_group_once_its_list_is_corrected() {
+fn an_empty_node_bootstraps_its_group_once_its_list_is_corrected() {
     let (mut site, other) = (Rig::unnamed(true), Rig::bootstrapped(true));
     let right = site.addrs.insert(3, other.addr(3));
     site.start(1, "1 2 3");
@@ -674,7 +674,7 @@ fn a_list_that_needs_a_lost_majority_names_the_reset() {
 #[test]
 fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
     let mut site = Rig::bootstrapped(true);
-    // First as a founder, then as a member that the log names.
+    // First as an initial member, then as a member that the log names.
     for (commands, id) in [(2, 3), (3, 3), (4, 1)] {
         let before = site.status(2).members.index;
         site.wipe(id);

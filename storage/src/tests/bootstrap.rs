@@ -1,4 +1,4 @@
-//! Tests of a directory's record of its group's founding, and of the effects of its stored
+//! Tests of a directory's record of its group's bootstrap, and of the effects of its stored
 //! membership.
 
 use super::rot::{flip, offset_of};
@@ -14,37 +14,46 @@ fn three() -> Membership {
     Membership::new(HistoryId(0xF3), 0, members.collect()).expect("valid")
 }
 
-fn open_founded(dir: &Memory, founding: Option<Membership>) -> (Log<Memory>, Recovered) {
+fn open_bootstrapped(
+    dir: &Memory,
+    initial_membership: Option<Membership>,
+) -> (Log<Memory>, Recovered) {
     let options = Options {
-        founding,
+        initial_membership,
         ..small()
     };
     Log::open(dir.clone(), options, CLUSTER, GROUP, NODE).expect("it opens")
 }
 
 #[test]
-fn only_an_empty_directory_takes_the_founding_members() {
-    for founding in [None, Some(alone()), Some(three())] {
+fn only_an_empty_directory_takes_the_initial_members() {
+    for initial_membership in [None, Some(alone()), Some(three())] {
         let memory = Memory::new(1);
-        let (log, found) = open_founded(&memory, founding.clone());
-        assert_eq!((&found.founding, found.is_new), (&founding, true));
+        let (log, found) = open_bootstrapped(&memory, initial_membership.clone());
+        assert_eq!(
+            (&found.initial_membership, found.is_new),
+            (&initial_membership, true)
+        );
         drop(log);
         for later in [None, Some(alone()), Some(three())] {
-            let (_, found) = open_founded(&memory.power_cut(Loss::All), later);
-            assert_eq!((&found.founding, found.is_new), (&founding, false));
-            assert_eq!(found.membership(), founding.as_ref());
+            let (_, found) = open_bootstrapped(&memory.power_cut(Loss::All), later);
+            assert_eq!(
+                (&found.initial_membership, found.is_new),
+                (&initial_membership, false)
+            );
+            assert_eq!(found.membership(), initial_membership.as_ref());
         }
     }
 }
 
-/// Damages record 8 of 10 in a group with these founding members, and opens it with `alone` as the
+/// Damages record 8 of 10 in a group with these initial members, and opens it with `alone` as the
 /// configured ones. A snapshot at index 5 may have another membership.
 fn open_damaged(
-    founding: Option<Membership>,
+    initial_membership: Option<Membership>,
     snapshot: Option<Membership>,
 ) -> Result<Recovered, StorageError> {
     let memory = Memory::new(1);
-    let (mut log, _) = open_founded(&memory, founding);
+    let (mut log, _) = open_bootstrapped(&memory, initial_membership);
     log.append_some(10, 1, 100);
     log.flush();
     log.settle().expect("settled");
@@ -68,7 +77,7 @@ fn open_damaged(
 
 #[test]
 fn a_node_heals_if_its_stored_membership_has_other_voters() {
-    let heals = |founding, snapshot| match open_damaged(founding, snapshot) {
+    let heals = |initial_membership, snapshot| match open_damaged(initial_membership, snapshot) {
         Ok(found) => {
             assert_eq!(found.data_loss.map(|loss| loss.upto), Some(10));
             true
@@ -82,7 +91,7 @@ fn a_node_heals_if_its_stored_membership_has_other_voters() {
     assert!(!heals(Some(alone()), None));
     assert!(heals(Some(three()), None));
     assert!(heals(None, None), "whoever joined has peers");
-    // The members have changed since the group was founded.
+    // The members have changed since the group was bootstrapped.
     assert!(heals(Some(alone()), Some(three())));
     assert!(!heals(Some(three()), Some(alone())));
 }

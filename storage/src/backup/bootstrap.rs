@@ -40,7 +40,7 @@ pub struct NewGroup {
     /// The group's members. Each of them has to begin with the same backup, so the number
     /// [`Membership::history`] has to follow from
     /// [`Backup::digest`]: it keeps out those that do not.
-    pub founding: Membership,
+    pub initial_membership: Membership,
     /// The group's term is this much above the last term of the backup. Members may differ in it.
     pub term_step: u64,
     /// Whether an entry of [`KIND_RESTORED`] follows the last entry of the backup.
@@ -90,7 +90,7 @@ impl Backup {
         let mut options = group.options.clone();
         // The host may have been told to avoid io_uring, which gains nothing here.
         options.flush = FlushBackend::Thread;
-        options.founding = Some(group.founding.clone());
+        options.initial_membership = Some(group.initial_membership.clone());
         options.machine = self.last.machine;
         options.max_record_bytes = options.max_record_bytes.max(self.longest_record);
         let longest = encoded_len(options.max_record_bytes) as u64;
@@ -108,7 +108,9 @@ impl Backup {
         let (mut next, mut digest) = (first_part(&self.path)?, 0);
         while let Some(mut part) = next {
             match part.content() {
-                Content::Snapshot { .. } => copy_state(&mut part, &group.founding, &mut log)?,
+                Content::Snapshot { .. } => {
+                    copy_state(&mut part, &group.initial_membership, &mut log)?
+                }
                 Content::Records => copy_records(&mut part, &mut log)?,
             }
             digest = digest << 32 | u64::from(part.digest());
