@@ -406,7 +406,7 @@ fn problems(status: &Status) -> Vec<String> {
     // a node without a leader reports it too; otherwise only the leader does.
     let lacks_leader = status.leader.is_none() && status.excluded.is_none();
     let open = ((status.role == Role::Leader || lacks_leader) && !open.is_empty())
-        .then(|| advice::open_seats(&open.join(", ")));
+        .then(|| advice::open_voter_records(&open.join(", ")));
     let all = error.chain(excluded).chain(list).chain(open);
     let stall = status.unfit.filter(|unfit| unfit.is_stall());
     all.chain(snapshots)

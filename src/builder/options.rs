@@ -276,9 +276,9 @@ impl<T: HasGroup> Builder<T> {
     /// the node becomes a learner, and votes again when it has the log. The other voters must be a
     /// majority. From then on they refuse the old directory.
     ///
-    /// In a group of an earlier release that has no seats yet and its first members, the node waits
-    /// until it has heard from **all** other members instead, learners too. Until its log is
-    /// complete, it does not campaign.
+    /// In a group of an earlier release that has no voter records yet and its first members, the
+    /// node waits until it has heard from **all** other members instead, learners too. Until its
+    /// log is complete, it does not campaign.
     ///
     /// Needs at least three members. Has no effect on a directory that is not empty, except for a
     /// log line. Default: false; peers that know the old directory then refuse an empty one.

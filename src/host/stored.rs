@@ -33,7 +33,7 @@ pub(super) enum Deletion {
 }
 
 /// A voter's view of its group.
-struct Seat {
+struct VoterView {
     generation: u16,
     /// The entry of the members.
     members: Index,
@@ -103,7 +103,8 @@ impl Inner {
             return Err(DeleteError::Unknown { group });
         }
         let is_listed = self.roster.with(|it| it.generation(group).is_some());
-        let seat = (why == Deletion::Group && is_listed).then(|| self.seat(&directory, group));
+        let voter_view =
+            (why == Deletion::Group && is_listed).then(|| self.voter_view(&directory, group));
         // A later start would otherwise write the journal's entries into a new group with this
         // number.
         let left = self.threads.disk(group).leave_journal();
@@ -113,9 +114,14 @@ impl Inner {
         self.replicas.release(group);
         self.room.forget(group);
         let node = self.config.id.0;
-        if let Some(Some(seat)) = seat
+        if let Some(Some(voter_view)) = voter_view
             && let Err(error) = self.roster.change(&directory, |it| {
-                it.drop_replica((group, seat.generation), node, seat.members, seat.voters);
+                it.drop_replica(
+                    (group, voter_view.generation),
+                    node,
+                    voter_view.members,
+                    voter_view.voters,
+                );
             })
         {
             tracing::warn!(node, group, %error, "deleted group still in the roster");
@@ -126,7 +132,7 @@ impl Inner {
 
     /// This host's place among the voters of a closed group; `None` if it has none, or the
     /// directory is damaged.
-    fn seat(&self, directory: &HostDirectory, group: u32) -> Option<Seat> {
+    fn voter_view(&self, directory: &HostDirectory, group: u32) -> Option<VoterView> {
         let members = match self.nodes.get(group) {
             Some(node) => Membership::clone(&node.shared().report.members.get()),
             None => inspect(&directory.group_path(group))
@@ -135,7 +141,7 @@ impl Inner {
                 .clone(),
         };
         members.member(self.config.id).filter(|it| it.voter)?;
-        Some(Seat {
+        Some(VoterView {
             generation: directory.generation(group).ok()?.number,
             members: members.index,
             voters: members.members().iter().filter(|it| it.voter).count(),

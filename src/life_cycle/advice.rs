@@ -85,7 +85,7 @@ pub(crate) fn new_directory(refusal: &dyn Display) -> String {
     )
 }
 
-/// The directory of a voter runs at another address than its seat.
+/// The directory of a voter runs at another address than the recorded one.
 pub(crate) fn other_address(id: NodeId) -> String {
     format!(
         "node {id} is not at the address of its seat, so it does not count. If it is a copy or an old machine, stop it. If it has \
@@ -128,7 +128,7 @@ pub(crate) fn bootstrap_waits(ids: &str) -> String {
 }
 
 /// The initial members `ids` were absent at the bootstrap, so their voter records are open.
-pub(crate) fn open_seats(ids: &str) -> String {
+pub(crate) fn open_voter_records(ids: &str) -> String {
     format!(
         "the seats of {ids} are open: these founders vote only after they have connected to a leader. Start every voter that is \
          down: until then the group tolerates fewer failures. See docs/operating.md#bootstrap"
@@ -228,7 +228,7 @@ mod tests {
             other_history(HistoryId(number), HistoryId(number)),
             other_address(NodeId(12)),
             waiting_to_join(),
-            open_seats("4, 5"),
+            open_voter_records("4, 5"),
             list_ignored(
                 true,
                 "ringraft admin --peers 10.0.0.1:7100 set 1=10.0.0.1:7100",

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use storage::{HistoryId, Member, Membership};
 
-use crate::life_cycle::members::seat_of;
-use crate::life_cycle::rules::{Relation, Seat};
+use crate::life_cycle::members::voter_record_of;
+use crate::life_cycle::rules::{Relation, VoterRecord};
 use crate::types::NodeId;
 use crate::wire::member_status::{DialedNode, address_number};
 
@@ -76,10 +76,10 @@ impl Dialed {
     /// The members and the listed nodes, in the form of a member status.
     pub(crate) fn dialed_nodes(&self) -> Vec<DialedNode> {
         let members = self.members.members().iter().map(|member| {
-            let relation = match seat_of(&self.members, member.id) {
-                Seat::None | Seat::InitialMember => Relation::Member,
-                Seat::Open => Relation::OpenSeat,
-                Seat::Held(_) => Relation::Seat,
+            let relation = match voter_record_of(&self.members, member.id) {
+                VoterRecord::None | VoterRecord::InitialMember => Relation::Member,
+                VoterRecord::Open => Relation::OpenVoterRecord,
+                VoterRecord::Held(_) => Relation::VoterRecord,
             };
             (member.id, &member.address, relation)
         });

@@ -12,7 +12,7 @@ use storage::{Author, Incarnation, Member, Membership, MembershipError, Recovere
 
 use crate::config::group::is_restored;
 use crate::flow::links::writers::ConsensusWriter;
-use crate::life_cycle::rules::Seat;
+use crate::life_cycle::rules::VoterRecord;
 use crate::raft;
 use crate::types::NodeId;
 
@@ -85,7 +85,7 @@ impl Own {
     /// and C does not campaign.
     pub(crate) fn ids_of(&self, membership: &Membership) -> raft::Membership {
         let ids = ids_of(membership);
-        if seat_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
+        if voter_record_of(membership, self.id).is_of(self.incarnation, self.has_joined) {
             ids
         } else {
             ids.with_namesake(self.id)
@@ -98,14 +98,14 @@ impl Own {
 /// A leader names the directory of each voter that it has met ([`with_roles`]), and it has met
 /// every voter that joined. So a voter without a named directory is an initial member. The members
 /// have an author exactly if the log has voter records.
-pub(crate) fn seat_of(members: &Membership, id: NodeId) -> Seat {
+pub(crate) fn voter_record_of(members: &Membership, id: NodeId) -> VoterRecord {
     match members.member(id) {
-        Some(member) if member.incarnation.is_some() => Seat::Held(member.incarnation),
+        Some(member) if member.incarnation.is_some() => VoterRecord::Held(member.incarnation),
         Some(member) if member.voter || member.outgoing => match members.author() {
-            Some(_) => Seat::Open,
-            None => Seat::InitialMember,
+            Some(_) => VoterRecord::Open,
+            None => VoterRecord::InitialMember,
         },
-        _ => Seat::None,
+        _ => VoterRecord::None,
     }
 }
 
@@ -121,9 +121,9 @@ pub(crate) fn is_taken_back(before: &Membership, after: &Membership) -> bool {
 }
 
 /// The ids of the voters with open records, whose promises do not count yet.
-pub(crate) fn open_seats(members: &Membership) -> impl Iterator<Item = NodeId> {
+pub(crate) fn open_voter_records(members: &Membership) -> impl Iterator<Item = NodeId> {
     let ids = members.members().iter().map(|member| member.id);
-    ids.filter(|id| !seat_of(members, *id).counts())
+    ids.filter(|id| !voter_record_of(members, *id).counts())
 }
 
 /// The ids, roles and priorities of the members, in the form of the Raft core.

@@ -49,7 +49,7 @@
 //! | `rules.rs` | whose promises count, and when a node excludes itself; pure functions | |
 //! | `members.rs` | the members with their addresses and voter records | |
 //! | `controller/mod.rs` | this node's state, and its next action | the consensus stage |
-//! | `controller/seats.rs` | the steps of a bootstrap, and when a leader writes voter records | the consensus stage |
+//! | `controller/voter_records.rs` | the steps of a bootstrap, and when a leader writes voter records | the consensus stage |
 //! | `admission/peers.rs` | which peers are heard, and what is stored before they count | the network stage |
 //! | `admission/frames.rs` | which frames of a peer are dropped | the network stage |
 //! | `admission/verdicts.rs` | how a node gives up the bootstrap, or excludes itself | the network stage |

@@ -41,8 +41,8 @@ use std::sync::Arc;
 use storage::{Author, HistoryId, Member, Membership};
 
 use crate::life_cycle::desired::is_as_listed;
-use crate::life_cycle::members::seat_of;
-use crate::life_cycle::rules::Seat;
+use crate::life_cycle::members::voter_record_of;
+use crate::life_cycle::rules::VoterRecord;
 use crate::types::NodeId;
 use crate::wire::member_status::{MemberStatus, address_number};
 
@@ -128,10 +128,10 @@ impl Group<'_> {
         let Some(theirs) = self.member_status(member.id).filter(|it| it.has_joined) else {
             return false;
         };
-        let is_lost = match seat_of(self.members, member.id) {
-            Seat::Held(holder) => holder != theirs.incarnation,
-            Seat::InitialMember => !(self.is_up)(member.id),
-            Seat::None | Seat::Open => false,
+        let is_lost = match voter_record_of(self.members, member.id) {
+            VoterRecord::Held(holder) => holder != theirs.incarnation,
+            VoterRecord::InitialMember => !(self.is_up)(member.id),
+            VoterRecord::None | VoterRecord::Open => false,
         };
         is_lost && [HistoryId::NONE, self.history].contains(&theirs.history.id)
     }
@@ -152,8 +152,8 @@ impl Group<'_> {
                 dialed_nodes.any(|node| node.address == theirs.own_address)
             });
         // An initial member may lose its directory before any leader has named that directory.
-        let is_initial_member =
-            member.is_returning_voter() || seat_of(self.members, member.id) == Seat::InitialMember;
+        let is_initial_member = member.is_returning_voter()
+            || voter_record_of(self.members, member.id) == VoterRecord::InitialMember;
         let is_unnamed = is_initial_member && member.incarnation.is_none() && theirs.has_joined;
         let is_new = is_unnamed || self.has_lost_directory(member);
         (theirs.replaces && is_in_place && is_new).then_some(theirs)
@@ -454,7 +454,7 @@ mod tests {
     }
 
     /// Members with voter records, each held by the directory that `node` gives that member.
-    fn seated(author: Author, text: &str) -> Arc<Membership> {
+    fn with_voter_records(author: Author, text: &str) -> Arc<Membership> {
         let mut all = members(0, text).members().to_vec();
         for member in &mut all {
             member.incarnation = Incarnation(member.id.to_u64());
@@ -468,7 +468,7 @@ mod tests {
         from: &str,
         statuses: &[(NodeId, Arc<MemberStatus>)],
     ) -> Vec<String> {
-        let (mut current, mut steps) = (seated(author, from), Vec::new());
+        let (mut current, mut steps) = (with_voter_records(author, from), Vec::new());
         while steps.len() < 9 {
             let mut next = match step(&current, statuses, 0) {
                 Step::Change(next, _) => next,

@@ -90,7 +90,7 @@ impl Ancestry {
 
 /// What a log records about the directory of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Seat {
+pub(crate) enum VoterRecord {
     /// The node is no member, or is a learner whose directory the log does not name.
     None,
     /// The node is an initial voter, and the log has no voter records yet.
@@ -101,7 +101,7 @@ pub(crate) enum Seat {
     Held(Incarnation),
 }
 
-impl Seat {
+impl VoterRecord {
     /// Whether the log means this directory when it has the node's id as a member. A node campaigns
     /// only if its log means its own directory.
     ///
@@ -144,20 +144,20 @@ pub(crate) struct Directory {
 pub(crate) struct Place {
     /// 0: the node is of a release that does not announce it.
     pub(crate) address: u32,
-    /// Its seat's address in its own log, which may be spelled otherwise. 0: the node *has moved*
+    /// Its recorded address in its own log, which may be spelled otherwise. 0: the node *has moved*
     /// from a confirmed one.
-    pub(crate) seat: u32,
+    pub(crate) recorded_address: u32,
 }
 
 impl Place {
     /// A directory that was left behind after a move has not moved. Its log lacks the move, so
     /// Raft's own rule refuses it a vote.
     pub(crate) fn has_moved(self) -> bool {
-        self.seat == 0
+        self.recorded_address == 0
     }
 
     pub(crate) fn is_at(self, address: u32) -> bool {
-        [self.address, self.seat].contains(&address)
+        [self.address, self.recorded_address].contains(&address)
     }
 }
 
@@ -165,7 +165,7 @@ impl Place {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
     /// The peer's record in this node's effective members.
-    pub(crate) seat: Seat,
+    pub(crate) voter_record: VoterRecord,
     /// The directory with which the peer was last admitted; `NONE` if it never was.
     pub(crate) met: Incarnation,
     /// This node knows members of its group. A node that waits to join knows none.
@@ -174,8 +174,8 @@ pub(crate) struct Known {
     pub(crate) is_restored: bool,
     /// This node and the peer are the only two voters.
     pub(crate) is_pair: bool,
-    /// The address of the seat, if a leader has seen its holder announce that very one; or that of
-    /// a learner without a seat.
+    /// The address of the voter record, if a leader has seen its holder announce that very one; or
+    /// that of a learner without a voter record.
     pub(crate) address: Option<u32>,
     /// The members in force give the peer a new address, and are not known to be committed. The
     /// move of another member does not matter: its commit may need this peer.
@@ -186,7 +186,7 @@ pub(crate) struct Known {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// The node hears the peer, and counts the peer's promises unless the peer's record is open
-    /// ([`Seat::counts`]).
+    /// ([`VoterRecord::counts`]).
     Admitted,
     /// The node hears the peer, but drops the peer's promises. The peer may be the leader, by a
     /// membership entry that this node lacks.
@@ -221,16 +221,16 @@ pub(crate) enum Admission {
 /// because C has forgotten its votes and the entries that it acknowledged.
 pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
     let is_as_met = known.met.allows(peer.incarnation);
-    let (is_admitted, expected) = match known.seat {
-        Seat::Open => (true, Incarnation::NONE),
-        Seat::Held(holder) => (
+    let (is_admitted, expected) = match known.voter_record {
+        VoterRecord::Open => (true, Incarnation::NONE),
+        VoterRecord::Held(holder) => (
             holder == peer.incarnation || replaces_partner(known, peer),
             holder,
         ),
         // In a restored group, a voter without the backup may vote for a restored node
-        // (`is_empty_voter`). It cannot be elected itself (`Seat::is_of`).
-        Seat::InitialMember if peer.has_joined => (known.is_restored, Incarnation::NONE),
-        Seat::InitialMember | Seat::None => {
+        // (`is_empty_voter`). It cannot be elected itself (`VoterRecord::is_of`).
+        VoterRecord::InitialMember if peer.has_joined => (known.is_restored, Incarnation::NONE),
+        VoterRecord::InitialMember | VoterRecord::None => {
             (is_as_met || peer.has_joined || peer.replaces, known.met)
         }
     };
@@ -253,28 +253,29 @@ pub(crate) fn admit(known: &Known, peer: &Directory) -> Admission {
 /// committed entry and knows every elected term, and the promises that B has forgotten protect
 /// nothing.
 fn replaces_partner(known: &Known, peer: &Directory) -> bool {
-    let is_new = known.seat != Seat::Held(peer.incarnation);
+    let is_new = known.voter_record != VoterRecord::Held(peer.incarnation);
     known.is_pair && is_new && peer.has_joined && peer.replaces
 }
 
 /// A node that has moved counts once its move is committed, so by a majority without it. Each
 /// quorum with its old machine then has a voter that refuses that machine. In a pair this node is
-/// that voter, as soon as its log has the move. A log that lacks the peer's seat is behind, so the
-/// peer's own log decides. Otherwise a copy would get this node's vote. But if it has the peer as a
-/// learner at the new address, the peer may have lost its seat without knowing it. It is admitted,
-/// and gets no vote (`admission/frames.rs`).
+/// that voter, as soon as its log has the move. A log that lacks the peer's voter record is behind,
+/// so the peer's own log decides. Otherwise a copy would get this node's vote. But if it has the
+/// peer as a learner at the new address, the peer may have lost its voter record without knowing
+/// it. It is admitted, and gets no vote (`admission/frames.rs`).
 fn is_in_place(known: &Known, peer: &Directory) -> bool {
     let place = peer.place;
-    let is_held = known.seat == Seat::Held(peer.incarnation);
-    let is_at_seat = known.address.is_none_or(|seat| place.is_at(seat));
+    let is_held = known.voter_record == VoterRecord::Held(peer.incarnation);
+    let is_at_recorded_address = known.address.is_none_or(|recorded| place.is_at(recorded));
     if place.address == 0 {
         true
     } else if place.has_moved() {
         let is_recorded = known.is_pair || !known.is_moving;
-        let is_learner = known.seat == Seat::None && known.address.is_some();
-        (is_held || is_learner) && is_at_seat && is_recorded || replaces_partner(known, peer)
+        let is_learner = known.voter_record == VoterRecord::None && known.address.is_some();
+        (is_held || is_learner) && is_at_recorded_address && is_recorded
+            || replaces_partner(known, peer)
     } else {
-        !is_held || is_at_seat
+        !is_held || is_at_recorded_address
     }
 }
 
@@ -318,9 +319,9 @@ pub(crate) enum Relation {
     /// The log has the other node as a member without a voter record.
     Member,
     /// The log has a voter record for the other node, and some directory holds that record.
-    Seat,
+    VoterRecord,
     /// The log has an open voter record for the other node.
-    OpenSeat,
+    OpenVoterRecord,
 }
 
 /// The state of one of the two nodes in a [`Meeting`].
@@ -337,7 +338,7 @@ pub(crate) struct Side {
     /// This side's log has a client's command or a snapshot.
     pub(crate) is_written: bool,
     /// This side's log has voter records.
-    pub(crate) is_seated: bool,
+    pub(crate) has_voter_records: bool,
     /// This side leads, or is connected to its leader.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
@@ -353,7 +354,7 @@ pub(crate) struct Meeting {
     pub(crate) is_same_cluster: bool,
     pub(crate) ancestry: Ancestry,
     /// This node's log names this node's own directory.
-    pub(crate) has_seat: bool,
+    pub(crate) has_voter_record: bool,
     /// This node is the only voter in its own log.
     pub(crate) is_only_voter: bool,
     /// This node is known to have dialed the other node.
@@ -398,7 +399,7 @@ pub(crate) enum Cause {
     /// voter record for this node, or this node's log or list has a node that was reset from the
     /// same history. For example, A is wiped and started with a list of only itself, while the
     /// leader B still has A as a voter.
-    SeatTaken,
+    VoterRecordTaken,
     /// An operator has reset the members on another node, whose directory holds a voter record in
     /// this node's log and still runs at that record's address. For example, A and B are cut off,
     /// and the operator resets the members on C. When A meets C again, A excludes itself, whether
@@ -443,9 +444,9 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         return (is_listed || other.relation >= Relation::Member).then_some(Verdict::Wait);
     }
     if meeting.ancestry == Ancestry::Descendant
-        && meeting.has_seat
+        && meeting.has_voter_record
         && meeting.is_holder
-        && own.relation == Relation::Seat
+        && own.relation == Relation::VoterRecord
     {
         return Some(Verdict::Stop(Cause::Reset));
     }
@@ -458,18 +459,19 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
     {
         return None;
     }
-    let shares_seat = own.relation >= Relation::Seat || other.relation >= Relation::Member;
+    let shares_voter_record =
+        own.relation >= Relation::VoterRecord || other.relation >= Relation::Member;
     // A restore is deliberate. So a leftover node of the old group does not stop the restored
     // group, unless that node has a leader and can therefore serve clients.
     let is_bootstrapped_over =
-        own.relation == Relation::OpenSeat && (other.has_leader || !meeting.is_restored);
-    let is_rival = other.leads && other.relation == Relation::Seat
+        own.relation == Relation::OpenVoterRecord && (other.has_leader || !meeting.is_restored);
+    let is_rival = other.leads && other.relation == Relation::VoterRecord
         || meeting.ancestry == Ancestry::Sibling && own.relation >= Relation::Listed;
     let cause = match (own.is_written, other.is_written) {
         (true, false) => return None,
-        (false, true) if shares_seat => Cause::Unwritten,
+        (false, true) if shares_voter_record => Cause::Unwritten,
         (true, true) if is_bootstrapped_over => Cause::BootstrappedOver,
-        _ if meeting.is_only_voter && is_rival => Cause::SeatTaken,
+        _ if meeting.is_only_voter && is_rival => Cause::VoterRecordTaken,
         _ => return None,
     };
     Some(Verdict::Stop(cause))
@@ -486,7 +488,7 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
 ///   leads, and has a record for it.
 fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
     let Meeting { own, other, .. } = meeting;
-    let is_outranked = match (own.has_entries, own.is_seated) {
+    let is_outranked = match (own.has_entries, own.has_voter_records) {
         (false, _) if meeting.replaces => return Some(Verdict::Wait),
         (false, _) => own.relation != Relation::Unknown,
         // Two clusters of a release without voter records have the same history id if they have the
@@ -500,7 +502,9 @@ fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
                 && own.relation != Relation::Unknown
                 && !(own.has_leader && meeting.is_holder)
         }
-        (true, true) => meeting.is_only_voter && other.leads && other.relation == Relation::Seat,
+        (true, true) => {
+            meeting.is_only_voter && other.leads && other.relation == Relation::VoterRecord
+        }
     };
     is_outranked.then_some(Verdict::Stop(Cause::Replaced))
 }
@@ -520,7 +524,7 @@ mod tests {
             is_named: false,
             has_entries: true,
             is_written: true,
-            is_seated: true,
+            has_voter_records: true,
             has_leader: true,
             leads: true,
         }
@@ -532,7 +536,7 @@ mod tests {
             own: serving(1 << 32, own),
             other: serving(2 << 32 | 7, other),
             is_same_cluster: true,
-            has_seat: true,
+            has_voter_record: true,
             ..Meeting::default()
         }
     }
@@ -551,7 +555,7 @@ mod tests {
             Some(Verdict::Wait)
         );
         assert_eq!(
-            verdict(Relation::Unknown, Relation::Seat, empty),
+            verdict(Relation::Unknown, Relation::VoterRecord, empty),
             Some(Verdict::Wait)
         );
         assert_eq!(verdict(Relation::Unknown, Relation::Listed, empty), None);
@@ -572,13 +576,13 @@ mod tests {
     }
 
     #[test]
-    fn a_settled_group_stops_for_nothing_but_a_reset_at_a_seat() {
+    fn a_settled_group_stops_for_nothing_but_a_reset_at_a_recorded_address() {
         let all = [
             Relation::Unknown,
             Relation::Elsewhere,
             Relation::Listed,
             Relation::Member,
-            Relation::Seat,
+            Relation::VoterRecord,
         ];
         for (own, other) in all
             .into_iter()
@@ -595,8 +599,8 @@ mod tests {
                     let found = verdict(own, other, |it| {
                         (it.ancestry, it.is_holder) = (ancestry, is_holder)
                     });
-                    let is_order =
-                        (ancestry, is_holder, own) == (Ancestry::Descendant, true, Relation::Seat);
+                    let is_order = (ancestry, is_holder, own)
+                        == (Ancestry::Descendant, true, Relation::VoterRecord);
                     assert_eq!(found, is_order.then_some(Verdict::Stop(Cause::Reset)));
                 }
             }
@@ -611,15 +615,15 @@ mod tests {
         type Change = fn(&mut Meeting);
         let cases: [(Relation, Change, Cause); 3] = [
             (
-                Relation::Seat,
+                Relation::VoterRecord,
                 |it| it.own.is_written = false,
                 Cause::Unwritten,
             ),
-            (Relation::OpenSeat, |_| (), Cause::BootstrappedOver),
+            (Relation::OpenVoterRecord, |_| (), Cause::BootstrappedOver),
             (
                 Relation::Unknown,
                 |it| it.is_only_voter = true,
-                Cause::SeatTaken,
+                Cause::VoterRecordTaken,
             ),
         ];
         let harmless: [Change; 4] = [
@@ -630,12 +634,12 @@ mod tests {
         ];
         for (own, unsettle, cause) in cases {
             assert_eq!(
-                verdict(own, Relation::Seat, unsettle),
+                verdict(own, Relation::VoterRecord, unsettle),
                 Some(Verdict::Stop(cause))
             );
             for change in harmless {
                 let both = |it: &mut Meeting| [unsettle, change].iter().for_each(|one| one(it));
-                assert_eq!(verdict(own, Relation::Seat, both), None, "{cause:?}");
+                assert_eq!(verdict(own, Relation::VoterRecord, both), None, "{cause:?}");
             }
         }
     }
@@ -643,7 +647,10 @@ mod tests {
     #[test]
     fn a_written_group_yields_neither_to_an_unused_node_nor_after_a_restore_to_a_leftover() {
         let unused = |it: &mut Meeting| it.other.is_written = false;
-        assert_eq!(verdict(Relation::OpenSeat, Relation::Seat, unused), None);
+        assert_eq!(
+            verdict(Relation::OpenVoterRecord, Relation::VoterRecord, unused),
+            None
+        );
         let is_unused = |it: &mut Meeting| it.own.is_written = false;
         assert_eq!(
             verdict(Relation::Unknown, Relation::Listed, is_unused),
@@ -652,19 +659,22 @@ mod tests {
         let is_alone = |it: &mut Meeting| it.is_only_voter = true;
         assert_eq!(verdict(Relation::Unknown, Relation::Member, is_alone), None);
         let leftover = |it: &mut Meeting| (it.is_restored, it.other.has_leader) = (true, false);
-        assert_eq!(verdict(Relation::OpenSeat, Relation::Seat, leftover), None);
+        assert_eq!(
+            verdict(Relation::OpenVoterRecord, Relation::VoterRecord, leftover),
+            None
+        );
     }
 
     #[test]
     fn the_only_voter_yields_to_a_listed_sibling_but_not_to_a_follower() {
         let alone = |ancestry, own| {
-            verdict(own, Relation::Seat, |it| {
+            verdict(own, Relation::VoterRecord, |it| {
                 (it.is_only_voter, it.ancestry, it.other.leads) = (true, ancestry, false);
             })
         };
         assert_eq!(
             alone(Ancestry::Sibling, Relation::Listed),
-            Some(Verdict::Stop(Cause::SeatTaken))
+            Some(Verdict::Stop(Cause::VoterRecordTaken))
         );
         assert_eq!(alone(Ancestry::Sibling, Relation::Unknown), None);
         assert_eq!(alone(Ancestry::None, Relation::Listed), None);
@@ -682,10 +692,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_lacks_the_seat_of_a_copy_does_not_count_it() {
-        for seat in [Seat::None, Seat::InitialMember, Seat::Open] {
+    fn a_node_that_lacks_the_voter_record_of_a_copy_does_not_count_it() {
+        for voter_record in [
+            VoterRecord::None,
+            VoterRecord::InitialMember,
+            VoterRecord::Open,
+        ] {
             let known = Known {
-                seat,
+                voter_record,
                 met: Incarnation(7),
                 has_members: true,
                 is_restored: false,
@@ -693,9 +707,12 @@ mod tests {
                 address: None,
                 is_moving: false,
             };
-            let at = |address, seat| Directory {
+            let at = |address, recorded_address| Directory {
                 incarnation: Incarnation(7),
-                place: Place { address, seat },
+                place: Place {
+                    address,
+                    recorded_address,
+                },
                 ..Directory::default()
             };
             assert_eq!(admit(&known, &at(10, 10)), Admission::Admitted);
@@ -706,7 +723,7 @@ mod tests {
     #[test]
     fn a_former_voter_that_has_moved_is_a_learner_only_at_its_recorded_address() {
         let known = Known {
-            seat: Seat::None,
+            voter_record: VoterRecord::None,
             met: Incarnation(7),
             has_members: true,
             is_restored: false,
@@ -716,7 +733,10 @@ mod tests {
         };
         let at = |address| Directory {
             incarnation: Incarnation(7),
-            place: Place { address, seat: 0 },
+            place: Place {
+                address,
+                recorded_address: 0,
+            },
             ..Directory::default()
         };
         assert_eq!(admit(&known, &at(20)), Admission::Admitted);
@@ -724,9 +744,9 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_counts_at_its_seat_and_after_a_move_that_is_committed() {
+    fn a_holder_counts_at_its_recorded_address_and_after_a_move_that_is_committed() {
         let (old, new) = (10, 20);
-        for (case, seat, is_moving, is_pair, (address, own_seat), counts) in [
+        for (case, recorded_address, is_moving, is_pair, (address, own_recorded), counts) in [
             ("in place", Some(old), true, false, (old, old), true),
             ("respelled", Some(old), false, false, (new, old), true),
             ("an earlier release", Some(old), false, false, (0, 0), true),
@@ -746,19 +766,19 @@ mod tests {
             ("left behind", Some(new), true, true, (old, old), false),
         ] {
             let known = Known {
-                seat: Seat::Held(Incarnation(7)),
+                voter_record: VoterRecord::Held(Incarnation(7)),
                 met: Incarnation(7),
                 has_members: true,
                 is_restored: false,
                 is_pair,
-                address: seat,
+                address: recorded_address,
                 is_moving,
             };
             let peer = Directory {
                 incarnation: Incarnation(7),
                 place: Place {
                     address,
-                    seat: own_seat,
+                    recorded_address: own_recorded,
                 },
                 ..Directory::default()
             };

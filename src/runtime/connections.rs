@@ -18,8 +18,8 @@ use crate::flow::network::body::Body;
 use crate::flow::network::link::{Lanes, Link, Outgoing};
 use crate::flow::network::multiplexer::{Multiplexer, OpenGroups};
 use crate::life_cycle::admission::interface::{StatusLink, StatusSender};
-use crate::life_cycle::members::seat_of;
-use crate::life_cycle::rules::Seat;
+use crate::life_cycle::members::voter_record_of;
+use crate::life_cycle::rules::VoterRecord;
 use crate::runtime::peer_addresses::PeerAddresses;
 use crate::runtime::scheduler::{Agent, Common, Groups};
 use crate::types::NodeId;
@@ -242,7 +242,7 @@ impl Link for Connections {
         self.dial_members();
         // A member that has missed the addition of this node admits it by this.
         for member in members.members() {
-            if let Seat::Held(incarnation) = seat_of(&members, member.id) {
+            if let VoterRecord::Held(incarnation) = voter_record_of(&members, member.id) {
                 self.net.set_password(member.id, incarnation.0);
             }
         }

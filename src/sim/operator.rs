@@ -188,7 +188,7 @@ pub(crate) struct Operator {
     pub(crate) sent: Vec<(Index, Vec<NodeId>)>,
     /// While a majority is lost.
     pub(crate) survivor: Option<Survivor>,
-    /// A survivor has lacked the seats, and so all data of its group.
+    /// A survivor has lacked the voter records, and so all data of its group.
     pub(crate) has_reset_empty_node: bool,
     is_retired: bool,
 }

@@ -309,8 +309,8 @@ impl TestCluster {
                     is_linked && connected(voter).and_then(|it| it.shared.leader()) == Some(*id)
                 };
                 let voters = &process.core().membership().1.voters;
-                let has_seats = !process.shared.life_cycle.flags().is_tentative;
-                has_seats && 2 * voters.iter().filter(follows).count() > voters.len()
+                let has_voter_records = !process.shared.life_cycle.flags().is_tentative;
+                has_voter_records && 2 * voters.iter().filter(follows).count() > voters.len()
             };
             (1..=is_cut.len() as u32).map(NodeId).find(leads)
         })

@@ -440,7 +440,7 @@ fn a_node_that_takes_no_input_leaves_nothing_on_its_connections() {
 /// Any node of the cluster can connect, and may have met a node of this id elsewhere. A member may
 /// be an earlier copy.
 #[test]
-fn no_refusal_excludes_a_node_with_a_seat() {
+fn no_refusal_excludes_a_node_with_a_voter_record() {
     for (by, is_own) in [(99, true), (2, false), (2, true)] {
         let mut world = running_cluster();
         let process = world.nodes[on(0)].running_mut();
@@ -466,7 +466,7 @@ fn no_refusal_excludes_a_node_with_a_seat() {
             is_written: true,
             has_leader: true,
             leads: true,
-            is_seated: true,
+            has_voter_records: true,
             own_address: address_number(&address),
             dialed_nodes: match by {
                 99 => Vec::new(),

@@ -230,7 +230,7 @@ pub trait StateMachine: Send + 'static {
     /// address of a server at its start.
     ///
     /// A group with only such commands, and without a snapshot, counts as unused. In a split brain
-    /// it yields to a group with data that has one of its seats, and never stops one
+    /// it yields to a group with data that has one of its voter records, and never stops one
     /// (`docs/life-cycle-rules.md`). Called when the group opens. Default: none, so every command
     /// is a client's.
     fn housekeeping(&self) -> Vec<Vec<u8>> {

@@ -149,8 +149,8 @@ pub struct Status {
     pub version_held_back_by: Option<NodeId>,
     /// The members of the group.
     pub members: Members,
-    /// The initial members that have not run yet. They vote only after a leader has named their
-    /// directories in the log.
+    /// The initial members that have not run yet: their voter records (*seats*) are open. They vote
+    /// only after a leader has named their directories in the log.
     pub open_seats: Vec<NodeId>,
     /// The membership change that is in progress, if there is one.
     pub change: Option<ChangeStatus>,
@@ -189,7 +189,7 @@ pub struct Status {
     pub lost_by_followers: u64,
     /// Peers that refuse this node, or that it refuses. A refusal ends when the peer is admitted,
     /// or has left the membership and the member list. While the peer is down, only the refusal of
-    /// a wrong directory or seat address stays. That of another history ends once the peer has
+    /// a wrong directory or recorded address stays. That of another history ends once the peer has
     /// disconnected and `connection_timeout` has passed. That of a connection attempt ends 5 s
     /// after the last one, or after `connection_timeout` if that is longer.
     pub refusals: Vec<RefusalStatus>,
@@ -447,7 +447,7 @@ pub struct Exclusion {
 pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     OtherDirectory,
-    /// Split brain: the node's group is not settled, and shares a seat with another one
+    /// Split brain: the node's group is not settled, and shares a voter record with another one
     /// (`docs/operating.md#terms`).
     FoundedOver,
     /// Log divergence: an entry that is committed here differs from the one that the peer has

@@ -145,7 +145,7 @@ fn lines() -> String {
     let mut placed = opening;
     placed.announcement.place = crate::life_cycle::rules::Place {
         address: 0xB1,
-        seat: 0xB2,
+        recorded_address: 0xB2,
     };
     let head = presence::announce(&[placed]);
     add(

@@ -15,8 +15,9 @@ impl Level {
     pub(crate) const OWN: Self = Self(7);
     /// The lowest level that a peer may have: the level of 0.2.0.
     pub(crate) const OLDEST: Self = Self(7);
-    /// Only for the level in the file `peers`: below it, a peer took commands without seats.
-    pub(crate) const SEATS: Self = Self(4);
+    /// Only for the level in the file `peers`: below it, a peer took commands without voter
+    /// records.
+    pub(crate) const VOTER_RECORDS: Self = Self(4);
 
     /// An announcement has room for this many bits.
     const BITS: u32 = 5;

@@ -23,8 +23,8 @@ const DIALED_NODE_BYTES: usize = 9;
 const RELATIONS: [Relation; 4] = [
     Relation::Listed,
     Relation::Member,
-    Relation::Seat,
-    Relation::OpenSeat,
+    Relation::VoterRecord,
+    Relation::OpenVoterRecord,
 ];
 
 /// A node that the sender dials.
@@ -56,7 +56,7 @@ pub(crate) struct MemberStatus {
     pub(crate) has_history: bool,
     /// A client has written to the node's history.
     pub(crate) is_written: bool,
-    pub(crate) is_seated: bool,
+    pub(crate) has_voter_records: bool,
     /// See [`MemberStatus::lineage`]. Empty if the history id is all of it.
     pub(crate) lineage: Box<[HistoryId]>,
     /// The node's cluster has a name.
@@ -72,7 +72,7 @@ pub(crate) struct MemberStatus {
     /// changes.
     pub(crate) has_leader: bool,
     pub(crate) leads: bool,
-    /// The node does not count the receiver, which is not at its seat's address.
+    /// The node does not count the receiver, which is not at its recorded address.
     pub(crate) refuses_address: bool,
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
@@ -134,7 +134,7 @@ impl MemberStatus {
             false,
             self.has_leader,
             !self.is_written,
-            self.is_seated,
+            self.has_voter_records,
             self.history.is_tentative,
             self.leads,
             self.refuses_address,
@@ -237,7 +237,7 @@ impl MemberStatus {
             has_joined: is_set(0),
             has_history: is_set(1),
             is_written: !is_set(9),
-            is_seated: is_set(10),
+            has_voter_records: is_set(10),
             lineage: lineage
                 .map(|it| HistoryId(u64::from_le_bytes(*it)))
                 .collect(),

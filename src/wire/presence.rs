@@ -208,7 +208,7 @@ impl<'a> Rows<'a> {
                     level: Level::from_bits(rest >> LEVEL_AT),
                     place: Place {
                         address: place as u32,
-                        seat: (place >> 32) as u32,
+                        recorded_address: (place >> 32) as u32,
                     },
                     command_version: command_version as u16,
                 },
@@ -237,7 +237,7 @@ pub(crate) fn announce(openings: &[Opening]) -> Vec<u8> {
         let flags = flags | u64::from(row.service) << (SERVICE_AT - 32);
         let rest = flags << 32 | u64::from(row.version) << 16 | u64::from(row.kind);
         let id = pair(row.group, opening.number);
-        let place = pair(row.place.address, row.place.seat);
+        let place = pair(row.place.address, row.place.recorded_address);
         let commands = row.command_version.into();
         let values = [
             id,

@@ -49,7 +49,7 @@ const OPEN_SINCE_RESTORE: u8 = 8;
 /// A flag in the first of the later fields.
 const CONFIRMED_ADDRESS: u8 = 16;
 
-/// The party that has chosen the members of a group whose log has seats.
+/// The party that has chosen the members of a group whose log has voter records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
     /// The members are the initial or the restored ones.
@@ -185,8 +185,8 @@ impl Member {
         self.set_flags(RETURNING_VOTER, is_returning.into());
     }
 
-    /// Whether the member's group began with a backup, and no directory has taken the member's seat
-    /// since.
+    /// Whether the member's group began with a backup, and no directory has taken the member's
+    /// voter record since.
     pub fn is_open_since_restore(&self) -> bool {
         let flags = self.later.first();
         flags.is_some_and(|flags| flags & OPEN_SINCE_RESTORE != 0)
@@ -211,7 +211,7 @@ impl Member {
         );
     }
 
-    /// `None`: the log has no seats yet.
+    /// `None`: the log has no voter records yet.
     pub fn author(&self) -> Option<Author> {
         match self.later.first()? >> AUTHOR_AT & 3 {
             1 => Some(Author::InitialMembers),
@@ -332,7 +332,7 @@ impl Membership {
         })
     }
 
-    /// `None`: the log has no seats yet.
+    /// `None`: the log has no voter records yet.
     pub fn author(&self) -> Option<Author> {
         self.members.iter().find_map(Member::author)
     }
@@ -347,7 +347,7 @@ impl Membership {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// Sets [`Member::has_confirmed_address`] for each member of a group with seats.
+    /// Sets [`Member::has_confirmed_address`] for each member of a group with voter records.
     pub fn confirm_addresses(&mut self, is_confirmed: impl Fn(&Member) -> bool) {
         for member in self.members.iter_mut().filter(|it| it.author().is_some()) {
             member.set_confirmed_address(is_confirmed(member));
@@ -649,13 +649,13 @@ mod tests {
         );
         assert!(!of(vec![Member::voter(NodeId(2), ""), learner]).is_only_voter(NodeId(1)));
         assert!(!of(Vec::new()).is_only_voter(NodeId(1)));
-        let seated = of(vec![Member {
+        let recorded = of(vec![Member {
             incarnation: Incarnation(7),
             ..Member::voter(NodeId(1), "")
         }]);
         assert!(
-            seated.votes_alone(NodeId(1), Incarnation(7))
-                && !seated.votes_alone(NodeId(1), Incarnation(8))
+            recorded.votes_alone(NodeId(1), Incarnation(7))
+                && !recorded.votes_alone(NodeId(1), Incarnation(8))
         );
         assert!(of(vec![Member::voter(NodeId(1), "")]).votes_alone(NodeId(1), Incarnation(8)));
     }

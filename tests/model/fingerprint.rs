@@ -129,7 +129,7 @@ fn traits(world: &World, kept: Set, at: usize) -> u64 {
         disk.is_alone,
         disk.replaces,
         disk.joined.is_some(),
-        disk.knows_seats,
+        disk.knows_voter_records,
         log.is_full,
         log.is_restored,
         is_current,

@@ -189,19 +189,19 @@ fn following_a_tentative_leader_breaks_promise_1() {
     );
 }
 
-/// A second cluster still has a seat at the address of a node.
+/// A second cluster still has a voter record at the address of a node.
 #[test]
-fn stopping_for_any_leader_with_a_seat_here_breaks_promise_2() {
+fn stopping_for_any_leader_with_a_voter_record_here_breaks_promise_2() {
     let judge = |meeting: &Meeting| {
         let Meeting { own, other, .. } = meeting;
         let is_taken = !own.history.fits(other.history)
             && own.is_written
             && other.is_written
             && other.has_leader
-            && other.relation == Relation::Seat
+            && other.relation == Relation::VoterRecord
             && !meeting.is_holder
             && meeting.ancestry != Ancestry::Ancestor;
-        life_cycle::judge(meeting).or(is_taken.then_some(Verdict::Stop(Cause::SeatTaken)))
+        life_cycle::judge(meeting).or(is_taken.then_some(Verdict::Stop(Cause::VoterRecordTaken)))
     };
     refute(
         model(3, 1, REUSE).connected(),
@@ -278,7 +278,7 @@ fn admitting_by_incarnation_alone_breaks_promise_3() {
     );
 }
 
-/// The old machine gets the entry that moves its seat, and a list still has its address.
+/// The old machine gets the entry that moves its voter record, and a list still has its address.
 #[test]
 fn replicating_to_an_old_machine_breaks_promise_3() {
     refute(

@@ -18,7 +18,7 @@ pub enum Step {
     Connect(usize, usize),
     /// Two nodes judge.
     Meet((usize, Role), (usize, Role)),
-    /// The node forgets that the seats are committed.
+    /// The node forgets that the voter records are committed.
     Restart(usize),
     /// A leader copies its log, and commits it if the nodes are a quorum.
     Replicate { leader: usize, to: Set },
@@ -29,9 +29,9 @@ pub enum Step {
         entry: Entry,
         to: Set,
     },
-    /// A leader commits a change that gives a waiting directory a seat: a new one, or that of an
-    /// absent holder.
-    Seat {
+    /// A leader commits a change that gives a waiting directory a voter record: a new one, or that
+    /// of an absent holder.
+    VoterRecord {
         leader: usize,
         with: Set,
         waiting: usize,
@@ -40,12 +40,12 @@ pub enum Step {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Entry {
-    Seats,
+    VoterRecords,
     Housekeeping,
     Command,
-    /// Names the directory of an open seat.
+    /// Names the directory of an open voter record.
     Name(usize),
-    /// Moves a seat to the address of this directory, as the operator has asked.
+    /// Moves a voter record to the address of this directory, as the operator has asked.
     Address(usize),
 }
 
@@ -71,12 +71,12 @@ impl Leader {
     fn commits_entry(&self, world: &World, entry: Entry, followers: Set) -> bool {
         let named = match entry {
             Entry::Name(disk) => 1 << disk,
-            Entry::Seats | Entry::Housekeeping | Entry::Command | Entry::Address(_) => 0,
+            Entry::VoterRecords | Entry::Housekeeping | Entry::Command | Entry::Address(_) => 0,
         };
         let holders = first_holders(world, self.at);
         let is_unnamed = |_, disk: &Disk| holders[disk.id as usize] != Some(disk.original);
         let unnamed = match entry {
-            Entry::Seats => world.select(is_unnamed),
+            Entry::VoterRecords => world.select(is_unnamed),
             // The old machine counts no more.
             Entry::Address(moved) => {
                 world.select(|at, disk| at != moved && disk.id == world.disks[moved].id)
@@ -91,7 +91,7 @@ impl Leader {
     }
 }
 
-/// By id: the directory that this leader names in the first seats.
+/// By id: the directory that this leader names in the first voter records.
 fn first_holders(world: &World, leader: usize) -> [Option<u8>; MAX_NODES] {
     let node = &world.disks[leader];
     let mut met = node.met;
@@ -123,7 +123,11 @@ pub fn steps(rules: &Rules, world: &World, leaders: &[Leader]) -> Vec<(Step, boo
     let mut steps = Vec::new();
     let running = world.select(|_, disk| disk.runs());
     for (a, node) in world.disks.iter().enumerate() {
-        if world.faults_left != Some(0) && node.runs() && node.knows_seats && node.records_peers() {
+        if world.faults_left != Some(0)
+            && node.runs()
+            && node.knows_voter_records
+            && node.records_peers()
+        {
             steps.push((Step::Restart(a), false));
         }
         for b in each(running) {
@@ -167,7 +171,7 @@ pub fn take(rules: &Rules, before: &World, leaders: &[Leader], step: Step) -> Wo
             }
         }
         Step::Restart(at) => {
-            world.disks[at].knows_seats = false;
+            world.disks[at].knows_voter_records = false;
             world.count_fault();
         }
         Step::Replicate { leader, to } => replicate(&mut world, leader, to, commits(leader, to)),
@@ -184,7 +188,7 @@ pub fn take(rules: &Rules, before: &World, leaders: &[Leader], step: Step) -> Wo
                 .any(|it| it.at == leader && it.commits_entry(before, entry, to));
             replicate(&mut world, leader, to, commits);
         }
-        Step::Seat {
+        Step::VoterRecord {
             leader,
             with,
             waiting,
@@ -269,8 +273,8 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
             }
         }
     };
-    if !log.is_seated() {
-        return append(Entry::Seats);
+    if !log.has_voter_records() {
+        return append(Entry::VoterRecords);
     }
     if world.keeps_house && !log.has_commands() {
         append(Entry::Housekeeping);
@@ -304,9 +308,9 @@ fn terms(world: &World, leader: &Leader, steps: &mut Vec<(Step, bool)>) {
             && !log.names(disk)
             && dials(node, disk);
         let others = with & world.select(|_, other| other.id != disk.id);
-        if is_free && node.knows_seats && leader.commits_with(world, others) {
+        if is_free && node.knows_voter_records && leader.commits_with(world, others) {
             steps.push((
-                Step::Seat {
+                Step::VoterRecord {
                     leader: at,
                     with: others,
                     waiting,
@@ -322,7 +326,7 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
     let own = node.slot_of(node);
     if !own.votes()
         || !own
-            .seat()
+            .voter_record()
             .is_of(incarnation(node.original), node.joined.is_some())
     {
         return None;
@@ -341,18 +345,20 @@ fn elect(rules: &Rules, world: &World, at: usize) -> Option<Leader> {
             && hears(rules, world, peer, at)
             && have_connected(rules, world, at, peer);
         if talks {
-            let counts =
-                admission == Some(Admission::Admitted) && slot.votes() && slot.seat().counts();
+            let counts = admission == Some(Admission::Admitted)
+                && slot.votes()
+                && slot.voter_record().counts();
             counted |= Set::from(counts) << peer;
             let is_asked = !place(node).has_moved()
                 || rules.admission(world, peer, at) != Some(Admission::Elsewhere);
             let grants = counts && is_asked && other.log.version <= node.log.version;
             votes |= Set::from(grants) << other.id;
             electors |= Set::from(grants) << peer;
-            let is_empty_voter = !node.log.is_seated()
+            let is_empty_voter = !node.log.has_voter_records()
                 && (rules.is_empty_voter)(node.log.is_restored, other.joined.is_some());
             empty_voters |= Set::from(is_empty_voter) << other.id;
-            // A node that has joined keeps its number, so it must not take another history's seats.
+            // A node that has joined keeps its number, so it must not take another history's voter
+            // records.
             let joined = other.joined.filter(|it| it.is_some());
             let is_bound = other.log.has_commands() || joined.is_some();
             let drawn = Some(joined.unwrap_or(other.log.history))
@@ -420,21 +426,22 @@ fn replicate(world: &mut World, leader: usize, to: Set, commits: bool) {
     }
     if !commits {
         world.count_fault();
-    } else if log.is_seated() {
+    } else if log.has_voter_records() {
         log.moving = 0;
-        world.disks[leader].knows_seats = true;
+        world.disks[leader].knows_voter_records = true;
         world.commit(log);
     }
-    let (history, knows_seats) = (
+    let (history, knows_voter_records) = (
         world.disks[leader].history(),
-        world.disks[leader].knows_seats,
+        world.disks[leader].knows_voter_records,
     );
     for at in each(to | 1 << leader) {
         let disk = &mut world.disks[at];
-        let keeps_seats = log.is_seated() && disk.log.history == log.history;
-        disk.knows_seats = knows_seats || disk.knows_seats && keeps_seats;
+        let keeps_voter_records = log.has_voter_records() && disk.log.history == log.history;
+        disk.knows_voter_records =
+            knows_voter_records || disk.knows_voter_records && keeps_voter_records;
         disk.log = log;
-        disk.replaces &= !disk.knows_seats;
+        disk.replaces &= !disk.knows_voter_records;
         if disk.joined == Some(HistoryId::NONE) && !history.is_tentative {
             disk.joined = Some(history.id);
         }
@@ -448,7 +455,7 @@ fn append(world: &mut World, leader: usize, entry: Entry) {
     let mut node = world.disks[leader];
     node.log.version = world.draw();
     match entry {
-        Entry::Seats => {
+        Entry::VoterRecords => {
             if node.history().is_tentative {
                 node.log.history = node.log.history.with_random_half(node.log.version.into());
             }

@@ -38,7 +38,7 @@ pub enum Move {
     /// Starts a copy of the directory on a second machine. The original goes on.
     Copy(usize),
     /// Moves these directories to second machines, and switches the old machines off. With
-    /// `relists` every list gets the new addresses. A leader moves the seats when it can.
+    /// `relists` every list gets the new addresses. A leader moves the voter records when it can.
     Relocate {
         disks: Set,
         relists: bool,
@@ -193,7 +193,8 @@ pub fn advice(world: &World, leader: Option<&Leader>) -> Vec<Move> {
         let node = &world.disks[at];
         volumes
             & world.select(|_, volume| {
-                let is_other = volume.log.is_seated() && volume.log.history != node.log.history;
+                let is_other =
+                    volume.log.has_voter_records() && volume.log.history != node.log.history;
                 volume.id != node.id && node.log.names(volume) && !is_other
             })
     };
@@ -269,7 +270,7 @@ pub fn make(world: &mut World, action: Move) {
             }
             let disk = &mut world.disks[volume];
             disk.place = Location::Mounted;
-            disk.knows_seats &= !disk.records_peers();
+            disk.knows_voter_records &= !disk.records_peers();
         }
         Move::StartAlone(at) => {
             let disk = &mut world.disks[at];
@@ -327,7 +328,7 @@ pub fn make(world: &mut World, action: Move) {
             disk.log.addresses[disk.id as usize] = disk.address;
             disk.has_skipped = false;
             disk.joined = disk.joined.and(Some(history));
-            (disk.knows_seats, disk.met) = (true, [None; MAX_NODES]);
+            (disk.knows_voter_records, disk.met) = (true, [None; MAX_NODES]);
         }
         Move::Resume(at) => world.disks[at].stop = None,
         Move::ShutDown(at) => world.disks[at].place = Location::Unmounted,
@@ -394,7 +395,8 @@ fn relocate(world: &mut World, disks: Set, relists: bool) {
     }
 }
 
-/// Adds a settled group of three, whose earlier log has the seat `reused` at its home address.
+/// Adds a settled group of three, whose earlier log has the voter record `reused` at its home
+/// address.
 fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
     let mut earlier = Log {
         version: world.draw(),
@@ -424,7 +426,7 @@ fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
                 list: log.addresses,
                 joined: (id == reused).then_some(log.history),
                 log,
-                knows_seats: true,
+                knows_voter_records: true,
                 ..world.initial_member(id)
             });
         }

@@ -33,8 +33,9 @@ pub fn keeps_commands(before: &World, after: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Promise 2, for a step: no holder of a seat in a settled group stops, however far it lags. The
-/// exception is a reset on a directory that has held a seat of the group, at that seat's address.
+/// Promise 2, for a step: no holder of a voter record in a settled group stops, however far it
+/// lags. The exception is a reset on a directory that has held a voter record of the group, at its
+/// recorded address.
 pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), String> {
     let Step::Meet((a, _), (b, _)) = step else {
         return Ok(());
@@ -47,7 +48,11 @@ pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), S
         let has_stopped = !after.disks[at].runs() || after.disks[at].log != disk.log;
         let is_ordered = group.holders & 1 << rival != 0
             && before.disks[rival].ancestors.contains(&group.log.history);
-        if has_stopped && is_settled(&group.log) && holds_seat(disk, &group.log) && !is_ordered {
+        if has_stopped
+            && is_settled(&group.log)
+            && holds_voter_record(disk, &group.log)
+            && !is_ordered
+        {
             return Err(format!(
                 "directory {rival} has stopped {at}, which holds a seat of a settled group"
             ));
@@ -72,8 +77,9 @@ pub fn majorities_serve(
     {
         for skips in [false, true] {
             let holders = world.select(|_, disk| {
-                let is_member =
-                    holds_seat(disk, group) && group.locates(disk) && disk.twin != Twin::Leftover;
+                let is_member = holds_voter_record(disk, group)
+                    && group.locates(disk)
+                    && disk.twin != Twin::Leftover;
                 is_member && disk.runs() && disk.skips() == skips
             });
             for majority in subsets(holders).filter(|&set| group.is_quorum(world.ids(set))) {
@@ -121,7 +127,7 @@ pub fn copies_do_not_split(world: &World, leaders: &[Leader]) -> Result<(), Stri
 /// Promise 4: when nodes of two histories meet, each refuses the other. The product reports every
 /// such refusal.
 pub fn both_refuse(rules: &Rules, world: &World) -> Result<(), String> {
-    let bootstrapped = world.select(|_, disk| disk.runs() && disk.knows_seats);
+    let bootstrapped = world.select(|_, disk| disk.runs() && disk.knows_voter_records);
     for (own, peer) in
         each(bootstrapped).flat_map(|own| each(bootstrapped).map(move |peer| (own, peer)))
     {
@@ -137,9 +143,9 @@ pub fn both_refuse(rules: &Rules, world: &World) -> Result<(), String> {
 }
 
 /// Promise 5, for a state in which all nodes have judged: no leader of a group that is not settled
-/// serves over another history's written data, if the two share a seat.
+/// serves over another history's written data, if the two share a voter record.
 pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
-    let has_seat_for =
+    let has_voter_record_for =
         |node: &Disk, other: &Disk| node.slot_of(other).votes() && node.log.locates(other);
     for leader in serving(world, leaders) {
         let node = &world.disks[leader.at];
@@ -157,7 +163,7 @@ pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
             let is_sibling = node.ancestors[0].is_some() && node.ancestors[0] == other.ancestors[0];
             let lists = !node.is_alone && node.list[other.id as usize] == other.address;
             let fault = if node.log.commands == 0
-                && (has_seat_for(node, other) || has_seat_for(other, node))
+                && (has_voter_record_for(node, other) || has_voter_record_for(other, node))
             {
                 "without a client's command"
             } else if node.slot_of(other) == Slot::Open
@@ -166,7 +172,7 @@ pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
             {
                 "with an open seat"
             } else if node.log.voter_count() == 1
-                && (serves && has_seat_for(other, node) || is_sibling && lists)
+                && (serves && has_voter_record_for(other, node) || is_sibling && lists)
             {
                 "as the only voter"
             } else {
@@ -248,7 +254,7 @@ fn settle(rules: &Rules, world: &mut World) -> Vec<Leader> {
 /// The leaders that can acknowledge a command now.
 fn serving<'a>(world: &'a World, leaders: &'a [Leader]) -> impl Iterator<Item = &'a Leader> {
     leaders.iter().filter(|leader| {
-        world.disks[leader.at].knows_seats && leader.commits_with(world, leader.followers)
+        world.disks[leader.at].knows_voter_records && leader.commits_with(world, leader.followers)
     })
 }
 
@@ -256,7 +262,8 @@ fn is_settled(log: &Log) -> bool {
     log.voter_count() > 1 && !log.slots.contains(&Slot::Open) && log.commands != 0
 }
 
-/// Whether the directory holds a seat of this committed log, and has that seat in its own log.
-fn holds_seat(disk: &Disk, group: &Log) -> bool {
+/// Whether the directory holds a voter record of this committed log, and has that voter record in
+/// its own log.
+fn holds_voter_record(disk: &Disk, group: &Log) -> bool {
     group.names(disk) && disk.log.history == group.history && disk.log.names(disk)
 }

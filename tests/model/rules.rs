@@ -50,7 +50,7 @@ impl Rules {
         let (id, slot) = (other.id as usize, node.slot_of(other));
         let logged = (slot != Slot::None).then_some(node.log.addresses[id]);
         let known = Known {
-            seat: slot.seat(),
+            voter_record: slot.voter_record(),
             met: node.met[id].map_or(Incarnation::NONE, incarnation),
             has_members: node.log.history.is_some(),
             is_restored: node.log.is_restored,
@@ -79,7 +79,7 @@ impl Rules {
             other: side(other, node),
             is_same_cluster: are_of_one_cluster(node, other),
             ancestry: ancestry(node, other),
-            has_seat: node.log.names(node),
+            has_voter_record: node.log.names(node),
             is_only_voter: node.slot_of(node).votes() && node.log.voter_count() == 1,
             was_dialed: dials(node, other),
             is_holder: node.log.names(other),
@@ -111,8 +111,11 @@ pub fn dials(node: &Disk, other: &Disk) -> bool {
 pub fn place(node: &Disk) -> Place {
     let address = checksum(node.address);
     let has_moved = node.log.names(node) && !node.log.locates(node);
-    let seat = if has_moved { 0 } else { address };
-    Place { address, seat }
+    let recorded_address = if has_moved { 0 } else { address };
+    Place {
+        address,
+        recorded_address,
+    }
 }
 
 /// The rules compare only the addresses of one id.
@@ -148,7 +151,7 @@ fn side(node: &Disk, other: &Disk) -> Side {
         is_named: false,
         has_entries: node.log.version != 0,
         is_written: node.log.commands != 0,
-        is_seated: node.log.is_seated(),
+        has_voter_records: node.log.has_voter_records(),
         has_leader: false,
         leads: false,
     }
@@ -158,8 +161,8 @@ fn relation(node: &Disk, other: &Disk) -> Relation {
     let logged = match node.slot_of(other) {
         Slot::None => Relation::Unknown,
         _ if !node.log.locates(other) => Relation::Elsewhere,
-        Slot::Held(_) => Relation::Seat,
-        Slot::Open => Relation::OpenSeat,
+        Slot::Held(_) => Relation::VoterRecord,
+        Slot::Open => Relation::OpenVoterRecord,
         Slot::InitialMember | Slot::Learner if node.log.version != 0 => Relation::Member,
         Slot::InitialMember | Slot::Learner => Relation::Listed,
     };

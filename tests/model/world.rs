@@ -6,7 +6,7 @@
 
 use storage::{HistoryId, Incarnation};
 
-use crate::life_cycle::{Cause, History, Seat};
+use crate::life_cycle::{Cause, History, VoterRecord};
 
 pub const MAX_NODES: usize = 5;
 /// The number of initial members with the correct list. Other lists and the backup have other
@@ -51,7 +51,7 @@ pub enum Twin {
     None,
     /// The directory is a copy, and the original stays the member.
     Copy,
-    /// The directory is a copy to which the operator moves the seat.
+    /// The directory is a copy to which the operator moves the voter record.
     Moved,
     /// The directory was left behind by a move.
     Leftover,
@@ -105,8 +105,8 @@ pub struct Disk {
     /// The node has given up bootstrapping, and has this number.
     pub joined: Option<HistoryId>,
     pub log: Log,
-    /// The node knows that the seats are committed.
-    pub knows_seats: bool,
+    /// The node knows that the voter records are committed.
+    pub knows_voter_records: bool,
     pub met: [Option<u8>; MAX_NODES],
     pub stop: Option<Cause>,
     /// The operator has skipped a command on this directory.
@@ -115,11 +115,11 @@ pub struct Disk {
     pub ancestors: [HistoryId; MAX_ANCESTORS],
 }
 
-/// The last committed log of a history that has seats.
+/// The last committed log of a history that has voter records.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Committed {
     pub log: Log,
-    /// The directories that have held a seat of the history, at that seat's address.
+    /// The directories that have held a voter record of the history, at its recorded address.
     pub holders: Set,
 }
 
@@ -144,12 +144,12 @@ pub struct World {
 }
 
 impl Slot {
-    pub fn seat(self) -> Seat {
+    pub fn voter_record(self) -> VoterRecord {
         match self {
-            Self::None | Self::Learner => Seat::None,
-            Self::InitialMember => Seat::InitialMember,
-            Self::Open => Seat::Open,
-            Self::Held(original) => Seat::Held(incarnation(original)),
+            Self::None | Self::Learner => VoterRecord::None,
+            Self::InitialMember => VoterRecord::InitialMember,
+            Self::Open => VoterRecord::Open,
+            Self::Held(original) => VoterRecord::Held(incarnation(original)),
         }
     }
 
@@ -171,7 +171,7 @@ impl Log {
         is_restored: false,
     };
 
-    pub fn is_seated(&self) -> bool {
+    pub fn has_voter_records(&self) -> bool {
         self.version != 0 && !self.slots.contains(&Slot::InitialMember)
     }
 
@@ -179,7 +179,7 @@ impl Log {
         self.commands != 0 || self.has_housekeeping
     }
 
-    /// Whether the directory, or a copy of it, holds a seat.
+    /// Whether the directory, or a copy of it, holds a voter record.
     pub fn names(&self, disk: &Disk) -> bool {
         self.slots[disk.id as usize] == Slot::Held(disk.original)
     }
@@ -189,7 +189,7 @@ impl Log {
         self.addresses[disk.id as usize] == disk.address
     }
 
-    pub fn seats(&self, disk: &Disk) -> bool {
+    pub fn voter_records(&self, disk: &Disk) -> bool {
         self.names(disk) && self.locates(disk)
     }
 
@@ -207,7 +207,9 @@ impl Disk {
         let skip = if self.has_skipped { SKIP } else { 0 };
         History {
             id: HistoryId(self.joined.unwrap_or(self.log.history).0 | skip),
-            is_tentative: self.joined.is_none() && !self.log.has_commands() && !self.knows_seats,
+            is_tentative: self.joined.is_none()
+                && !self.log.has_commands()
+                && !self.knows_voter_records,
         }
     }
 
@@ -235,7 +237,7 @@ impl Disk {
 
     /// Whether `met` can still matter. Forgetting it afterwards merges states.
     pub fn records_peers(&self) -> bool {
-        self.joined.is_none() && !(self.knows_seats && self.log.has_commands())
+        self.joined.is_none() && !(self.knows_voter_records && self.log.has_commands())
     }
 }
 
@@ -275,7 +277,7 @@ impl World {
             replaces: false,
             joined: None,
             log,
-            knows_seats: false,
+            knows_voter_records: false,
             met: [None; MAX_NODES],
             stop: None,
             has_skipped: false,
@@ -310,15 +312,15 @@ impl World {
 
     pub fn commit(&mut self, log: Log) {
         let earlier = self.committed(log.history).map_or(0, |it| it.holders);
-        let holders = earlier | self.select(|_, disk| log.seats(disk));
+        let holders = earlier | self.select(|_, disk| log.voter_records(disk));
         self.acknowledged |= log.commands;
         self.committed.retain(|it| it.log.history != log.history);
         self.committed.push(Committed { log, holders });
     }
 
-    /// Members are in force when a leader appends them, so a seat is held from then on.
+    /// Members are in force when a leader appends them, so a voter record is held from then on.
     pub fn note_holders(&mut self, log: &Log) {
-        let holders = self.select(|_, disk| log.seats(disk));
+        let holders = self.select(|_, disk| log.voter_records(disk));
         if let Some(last) = self
             .committed
             .iter_mut()

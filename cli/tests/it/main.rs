@@ -524,9 +524,9 @@ fn repair_can_forget_a_data_loss() {
 
 #[test]
 fn repair_ends_an_exclusion_unless_the_node_has_diverged() {
-    use storage::ExclusionCause::{Diverged, SeatTaken};
+    use storage::ExclusionCause::{Diverged, VoterRecordTaken};
     for (cause, mismatch, stays) in [
-        (SeatTaken, Mismatch::Directory(Incarnation(5)), false),
+        (VoterRecordTaken, Mismatch::Directory(Incarnation(5)), false),
         (Diverged, Mismatch::Entry(5), true),
     ] {
         let node = Node::new();

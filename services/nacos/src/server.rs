@@ -322,7 +322,7 @@ fn run(
         runtime.spawn(tasks::settings::watch(app.clone(), file));
     }
     if setup.follows_list && setup.pod.is_none() {
-        runtime.spawn(tasks::moved::take_seat(app.clone()));
+        runtime.spawn(tasks::moved::move_voter_record(app.clone()));
     }
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     if let Some(probes) = setup.probes.clone() {

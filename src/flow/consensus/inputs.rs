@@ -69,7 +69,7 @@ impl Engine {
             PeerEvent::Silent { silent_us } => {
                 self.step(now_us, |core, _| core.peer_silent(now_us, from, silent_us));
             }
-            PeerEvent::Sending { .. } if self.life_cycle.has_open_seat(slot.from) => {}
+            PeerEvent::Sending { .. } if self.life_cycle.has_open_voter_record(slot.from) => {}
             PeerEvent::Sending { frame } => {
                 self.step(now_us, |core, _| core.peer_sending(now_us, from, frame));
             }
@@ -98,7 +98,7 @@ impl Engine {
 
     fn on_message(&mut self, now_us: u64, slot: &InSmall, mut message: Message) {
         let from = slot.from;
-        if self.life_cycle.has_open_seat(slot.from) {
+        if self.life_cycle.has_open_voter_record(slot.from) {
             if message.is_promise() {
                 return;
             }

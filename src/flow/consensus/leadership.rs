@@ -128,7 +128,7 @@ impl Engine {
             return 0;
         }
         if self.life_cycle.defers_proposals() {
-            return 0; // The deferred proposals are appended when the seats are committed.
+            return 0; // The deferred proposals are appended when the voter records are committed.
         }
         match self.step(now_us, |core, _| core.transfer(now_us, None)) {
             Ok(()) => self.leadership.attempts += 1,

@@ -16,7 +16,7 @@ use crate::life_cycle::advice;
 use crate::life_cycle::controller::{
     Action, Event, Facts, LifeCycle, Outcome, Requester, Start, Timeouts,
 };
-use crate::life_cycle::members::{Own, ids_of, open_seats};
+use crate::life_cycle::members::{Own, ids_of, open_voter_records};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::wire::level::Level;
@@ -33,7 +33,8 @@ impl Engine {
             own: Own::of(context.recovered),
             flags: context.flags(),
             address: member.member_status.own_address,
-            has_met_earlier_release: context.recovered.last_index > 0 && level < Level::SEATS,
+            has_met_earlier_release: context.recovered.last_index > 0
+                && level < Level::VOTER_RECORDS,
             housekeeping: member.housekeeping.clone(),
             requester: member.member_status.replaces.then(|| Requester {
                 desired: member.desired.clone(),
@@ -163,9 +164,9 @@ impl Engine {
                 self.wait_to_join(now_us);
                 None
             }
-            Some(Action::WriteSeats(seats)) => {
-                self.write_seats(now_us, seats);
-                Some(Outcome::SeatsPending)
+            Some(Action::WriteVoterRecords(voter_records)) => {
+                self.write_voter_records(now_us, voter_records);
+                Some(Outcome::VoterRecordsPending)
             }
             Some(Action::ChangeMembers {
                 members,
@@ -185,20 +186,25 @@ impl Engine {
         }
     }
 
-    /// Appends the seats, if the core takes a change now.
-    fn write_seats(&mut self, now_us: u64, seats: Membership) {
+    /// Appends the voter records, if the core takes a change now.
+    fn write_voter_records(&mut self, now_us: u64, voter_records: Membership) {
         let (index, _) = self.core.membership();
-        let target = ids_of(&seats);
+        let target = ids_of(&voter_records);
         let planned = self.step(now_us, |core, _| core.plan_change(now_us, &target, index));
         if planned.is_err() {
             return;
         }
-        let open = Vec::from_iter(open_seats(&seats).map(|id| id.to_string()));
+        let open = Vec::from_iter(open_voter_records(&voter_records).map(|id| id.to_string()));
         if !open.is_empty() {
             let (node, group) = self.shared.ids();
-            tracing::info!(node, group, "{}", advice::open_seats(&open.join(", ")));
+            tracing::info!(
+                node,
+                group,
+                "{}",
+                advice::open_voter_records(&open.join(", "))
+            );
         }
-        self.append_membership(now_us, seats, Token(0));
+        self.append_membership(now_us, voter_records, Token(0));
     }
 
     /// Begins a change, if the core takes one now. An error says why no later attempt can succeed.

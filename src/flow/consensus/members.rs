@@ -12,7 +12,7 @@ use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::{ApplyEvent, Proposal};
 use crate::life_cycle::controller::Event;
-use crate::life_cycle::members::{InForce, ids_of, is_taken_back, open_seats, with_roles};
+use crate::life_cycle::members::{InForce, ids_of, is_taken_back, open_voter_records, with_roles};
 use crate::raft::{self, ChangeRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
@@ -202,8 +202,9 @@ impl Engine {
         let membership = with_roles(&next, index, (target, &before), &self.met, author)
             .map_err(|error| ChangeError::Invalid(error.to_string()))?;
         // If this leader failed in the joint step, such voters could elect no other leader, and so
-        // never fill their open seats.
-        let open = Vec::from_iter(open_seats(&membership).filter(|id| next.voters.contains(&*id)));
+        // never fill their open voter records.
+        let open =
+            Vec::from_iter(open_voter_records(&membership).filter(|id| next.voters.contains(&*id)));
         if next.is_joint() && 2 * open.len() >= next.voters.len() {
             let node = open[0];
             return Err(ChangeError::NotCaughtUp { node });

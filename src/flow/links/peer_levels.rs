@@ -8,8 +8,8 @@ use storage::lock::RwLock;
 use storage::{Incarnation, Member, Membership};
 
 use crate::flow::links::writers::NetworkWriter;
-use crate::life_cycle::members::seat_of;
-use crate::life_cycle::rules::Seat;
+use crate::life_cycle::members::voter_record_of;
+use crate::life_cycle::rules::VoterRecord;
 use crate::types::NodeId;
 use crate::wire::level::Level;
 
@@ -106,16 +106,16 @@ impl PeerLevels {
         connection_of(&self.read(), peer)
     }
 
-    /// Whether the peer has an open seat, or is a learner that has never run as far as the log and
-    /// this directory show.
+    /// Whether the peer has an open voter record, or is a learner that has never run as far as the
+    /// log and this directory show.
     pub(crate) fn has_never_run(&self, members: &Membership, peer: &Member) -> bool {
-        match seat_of(members, peer.id) {
-            Seat::Open => true,
-            Seat::None => {
+        match voter_record_of(members, peer.id) {
+            VoterRecord::Open => true,
+            VoterRecord::None => {
                 let is_known = self.remembers(peer.id);
                 members.author().is_some() && !peer.has_confirmed_address() && !is_known
             }
-            Seat::InitialMember | Seat::Held(_) => false,
+            VoterRecord::InitialMember | VoterRecord::Held(_) => false,
         }
     }
 

@@ -516,7 +516,7 @@ fn deliver(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
 mod tests {
     use super::*;
 
-    /// A leader that misses the member status of a new directory never gives it a seat.
+    /// A leader that misses the member status of a new directory never gives it a voter record.
     #[test]
     fn the_latest_member_status_waits_for_room_in_its_lane() {
         let (mut multiplexer, mut sent) = (Multiplexer::new(NodeId(1), 0), Vec::new());

@@ -72,8 +72,8 @@ impl Admission {
         self.peers.history.is_tentative
     }
 
-    /// Whether the peer has left its seat's address, and this log does not have it as a voter at
-    /// the new one. A learner is admitted all the same, but it may have got a seat since.
+    /// Whether the peer has left its recorded address, and this log does not have it as a voter at
+    /// the new one. A learner is admitted all the same, but it may have got a voter record since.
     fn may_be_copy(&self, peer: NodeId) -> bool {
         let members = self.shared.report.members.get();
         let is_learner = (members.member(peer)).is_some_and(|it| !it.voter && !it.outgoing);

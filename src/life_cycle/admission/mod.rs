@@ -37,8 +37,8 @@ use crate::life_cycle::admission::peers::Peers;
 use crate::life_cycle::admission::statuses::{ContactState, StatusExchange};
 use crate::life_cycle::admission::verdicts::Outranked;
 use crate::life_cycle::advice;
-use crate::life_cycle::members::{Own, seat_of};
-use crate::life_cycle::rules::{self, Directory, History, Seat};
+use crate::life_cycle::members::{Own, voter_record_of};
+use crate::life_cycle::rules::{self, Directory, History, VoterRecord};
 use crate::status::RefusalStatus;
 use crate::types::NodeId;
 use crate::wire::level::Level;
@@ -216,7 +216,7 @@ impl Admission {
     /// peer's.
     fn directory_advice(&self, peer: NodeId, by_peer: bool, refusal: &GroupRefusal) -> String {
         let is_empty_and_asks = |status: &MemberStatus| status.replaces && !status.has_history;
-        let asks_for_seat = if by_peer {
+        let asks_for_voter_record = if by_peer {
             // Giving up the bootstrap clears the flag, but the node still asks for its record.
             self.shared.life_cycle.flags().replaces
                 || is_empty_and_asks(&self.statuses.current(self.own.has_joined, &self.peers))
@@ -224,7 +224,7 @@ impl Admission {
             let theirs = self.shared.life_cycle.member_status(peer);
             self.peers.directory(peer).replaces || theirs.is_some_and(|it| is_empty_and_asks(&it))
         };
-        if asks_for_seat {
+        if asks_for_voter_record {
             advice::new_directory(refusal)
         } else {
             advice::other_directory(refusal, self.statuses.own.list.is_some())
@@ -406,8 +406,9 @@ impl Admission {
     fn report_kept_history(&self, tools: &mut Tools<'_>, peer: NodeId) {
         let (own, theirs) = (self.peers.history, self.peers.directory(peer).history);
         let is_kept = own.is_tentative && !theirs.is_tentative && own.id == theirs.id;
-        let lacks_seats = self.has_entries() && self.shared.report.members.get().author().is_none();
-        if is_kept && lacks_seats && self.peers.is_up(peer) {
+        let lacks_voter_records =
+            self.has_entries() && self.shared.report.members.get().author().is_none();
+        if is_kept && lacks_voter_records && self.peers.is_up(peer) {
             tools.report(peer, PeerEvent::KeepsHistory);
         }
     }
@@ -527,9 +528,10 @@ impl Admission {
     /// Whether the peer's voter record names this directory, or the peer was last admitted with
     /// this directory.
     pub(crate) fn has_recorded_directory(&self, peer: NodeId, incarnation: Incarnation) -> bool {
-        let seat = seat_of(&self.shared.report.members.read().members, peer);
+        let voter_record = voter_record_of(&self.shared.report.members.read().members, peer);
         incarnation.is_some()
-            && (seat == Seat::Held(incarnation) || self.peers.met(peer) == incarnation)
+            && (voter_record == VoterRecord::Held(incarnation)
+                || self.peers.met(peer) == incarnation)
     }
 
     /// Whether the effective members would change the admission of a connected peer. The caller

@@ -29,8 +29,8 @@ use storage::{
 
 use crate::config::group::is_restored;
 use crate::flow::links::handoff::peer_files::{NewGroup, Update, UpdateRequest};
-use crate::life_cycle::members::seat_of;
-use crate::life_cycle::rules::{self, Admission, Directory, History, Known, Seat};
+use crate::life_cycle::members::voter_record_of;
+use crate::life_cycle::rules::{self, Admission, Directory, History, Known, VoterRecord};
 use crate::types::NodeId;
 use crate::wire::member_status::address_number;
 
@@ -158,7 +158,7 @@ impl Peers {
         let voters = members.members().iter();
         let voters = voters.filter(|one| one.voter || one.outgoing);
         let voter = voters.clone().find(|one| one.id == peer.id);
-        let seat = seat_of(members, peer.id);
+        let voter_record = voter_record_of(members, peer.id);
         let address = |member: &Member| address_number(&member.address);
         let votes = members.member(self.own).is_some_and(|it| it.voter);
         let learner = members
@@ -166,12 +166,12 @@ impl Peers {
             .filter(|it| !it.voter && !it.outgoing);
         let located = voter
             .filter(|it| it.has_confirmed_address())
-            .or(learner.filter(|_| seat == Seat::None));
+            .or(learner.filter(|_| voter_record == VoterRecord::None));
         let known = Known {
-            seat,
+            voter_record,
             met: peer.incarnation,
             has_members: !members.members().is_empty(),
-            is_restored: seat == Seat::InitialMember && is_restored(members),
+            is_restored: voter_record == VoterRecord::InitialMember && is_restored(members),
             is_pair: votes && voter.is_some() && voters.count() == 2,
             address: located.map(address),
             is_moving: self.moving.contains(&peer.id),
@@ -202,7 +202,8 @@ impl Peers {
         peer.admission = Some(admission);
         // An empty voter is admitted, but not stored. If the voter's restored directory starts
         // later, a stored empty directory would keep it out.
-        let is_empty_voter = seat_of(members, id) == Seat::InitialMember && directory.has_joined;
+        let is_empty_voter =
+            voter_record_of(members, id) == VoterRecord::InitialMember && directory.has_joined;
         let is_new = peer.incarnation != directory.incarnation && !is_empty_voter;
         if admission == Admission::Admitted && is_new {
             peer.incarnation = directory.incarnation;
@@ -311,7 +312,7 @@ impl Peers {
         })
     }
 
-    /// The connected peers whose seats have moved to their addresses.
+    /// The connected peers whose voter records have moved to their addresses.
     pub(super) fn arrivals(&self, members: &Membership) -> Vec<NodeId> {
         let elsewhere = self.peers.iter().filter(|it| it.is_elsewhere());
         let admitted = elsewhere.filter(|it| self.decide(it, members) == Admission::Admitted);

@@ -126,12 +126,15 @@ impl StatusExchange {
     pub(super) fn follow_members(&mut self, writer: &NetworkWriter) {
         let (members, id) = (self.shared.report.members.get(), self.shared.identity.id);
         let address = self.own.own_address;
-        let seated = members.member(id).filter(|it| it.has_confirmed_address());
-        let seated = seated.filter(|it| it.incarnation == self.own.incarnation);
-        let seat = seated.map_or(address, |it| address_number(&it.address));
-        let is_there = [address, self.alias].contains(&seat);
-        let seat = if is_there { seat } else { 0 };
-        self.place = Place { address, seat };
+        let recorded = members.member(id).filter(|it| it.has_confirmed_address());
+        let recorded = recorded.filter(|it| it.incarnation == self.own.incarnation);
+        let recorded_address = recorded.map_or(address, |it| address_number(&it.address));
+        let is_there = [address, self.alias].contains(&recorded_address);
+        let recorded_address = if is_there { recorded_address } else { 0 };
+        self.place = Place {
+            address,
+            recorded_address,
+        };
         let before = self.dialed.nodes();
         self.dialed.follow(members.clone(), id);
         if let Some(list) = self.shared.life_cycle.take_new_list(writer) {
@@ -162,7 +165,7 @@ impl StatusExchange {
             has_joined,
             has_history: flags.has_history && !self.is_excluded,
             is_written: flags.is_written,
-            is_seated: members.author().is_some(),
+            has_voter_records: members.author().is_some(),
             is_pending: flags.is_pending && !self.is_excluded,
             has_leader: flags.has_leader,
             leads: flags.leads,

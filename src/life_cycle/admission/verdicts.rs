@@ -30,8 +30,10 @@ use crate::life_cycle::admission::Admission;
 use crate::life_cycle::admission::interface::{StatusSender, Tools};
 use crate::life_cycle::admission::statuses::{Contact, ContactState};
 use crate::life_cycle::advice;
-use crate::life_cycle::members::seat_of;
-use crate::life_cycle::rules::{self, Ancestry, Cause, Meeting, Relation, Seat, Side, Verdict};
+use crate::life_cycle::members::voter_record_of;
+use crate::life_cycle::rules::{
+    self, Ancestry, Cause, Meeting, Relation, Side, Verdict, VoterRecord,
+};
 use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
 
@@ -160,13 +162,14 @@ impl Admission {
         let is_restored = Member::is_open_since_restore;
         let mut meeting = Meeting {
             ancestry,
-            has_seat: seat_of(&members, own.id) == Seat::Held(own.incarnation),
+            has_voter_record: voter_record_of(&members, own.id)
+                == VoterRecord::Held(own.incarnation),
             is_only_voter: members.is_only_voter(own.id),
             own: side(&ours, ours.relation(id, theirs)),
             other: side(theirs, theirs.relation(own.id, &ours)),
             is_same_cluster,
             was_dialed,
-            is_holder: seat_of(&members, id) == Seat::Held(theirs.incarnation),
+            is_holder: voter_record_of(&members, id) == VoterRecord::Held(theirs.incarnation),
             is_refused: expects.is_some(),
             is_restored: members.member(id).is_some_and(is_restored),
             replaces: ours.replaces,
@@ -214,7 +217,7 @@ impl Admission {
             Cause::Replaced => ExclusionCause::OtherDirectory,
             Cause::Unwritten => ExclusionCause::NoCommands,
             Cause::BootstrappedOver => ExclusionCause::BootstrappedOver,
-            Cause::SeatTaken => ExclusionCause::SeatTaken,
+            Cause::VoterRecordTaken => ExclusionCause::VoterRecordTaken,
             Cause::Reset => ExclusionCause::Reset,
         };
         let (by, mismatch) = (id, expects.map_or(Mismatch::NONE, Mismatch::Directory));
@@ -394,7 +397,7 @@ fn side(member_status: &MemberStatus, relation: Relation) -> Side {
         is_named: member_status.is_named,
         has_entries: member_status.has_history,
         is_written: member_status.is_written,
-        is_seated: member_status.is_seated,
+        has_voter_records: member_status.has_voter_records,
         has_leader: member_status.has_leader,
         leads: member_status.leads,
     }

@@ -18,9 +18,9 @@
 //! |---|---|---|---|
 //! | 1 | the node departs, and the rings have no message of its former peers | `ResetMembers` or `WaitToJoin` | `mod.rs` |
 //! | 2 | the node does not lead, or the members are joint (the core ends a joint change by itself) | none | |
-//! | 3 | the log has no voter records, and no member is awaited that may have older commands | `WriteSeats` | `seats.rs` |
-//! | 4 | a voter with an open record is up, and so is a majority | `WriteSeats` | `seats.rs` |
-//! | 5 | no record is open, and a voter has announced its unconfirmed address | `WriteSeats` | `seats.rs` |
+//! | 3 | the log has no voter records, and no member is awaited that may have older commands | `WriteVoterRecords` | `voter_records.rs` |
+//! | 4 | a voter with an open record is up, and so is a majority | `WriteVoterRecords` | `voter_records.rs` |
+//! | 5 | no record is open, and a voter has announced its unconfirmed address | `WriteVoterRecords` | `voter_records.rs` |
 //! | 6 | the node shuts down | none | |
 //! | 7 | a lost directory or the lists need a step (`reconcile.rs`) | `ChangeMembers` | `list.rs` |
 //! | 8 | that step needs a leader that is on the list | `TransferLeadership` | `list.rs` |
@@ -31,9 +31,9 @@
 
 mod list;
 mod problems;
-mod seats;
 #[cfg(test)]
 mod tests;
+mod voter_records;
 
 use std::sync::Arc;
 
@@ -109,7 +109,7 @@ pub(crate) enum Action {
     WaitToJoin,
     /// Append this membership. It has the ids and roles of the effective members, and adds voter
     /// records or confirms addresses.
-    WriteSeats(Membership),
+    WriteVoterRecords(Membership),
     /// Begin an ordinary membership change. `reason` is for the log line.
     ChangeMembers {
         members: Vec<Member>,
@@ -125,7 +125,7 @@ pub(crate) enum Action {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     /// The voter records are appended but not committed, or the core takes no change yet.
-    SeatsPending,
+    VoterRecordsPending,
     /// The change is refused for this reason, and a retry would not help.
     ChangeImpossible(String),
     TransferBegun,
@@ -236,7 +236,7 @@ pub(crate) struct LifeCycle {
     /// The time of the next review; `u64::MAX` if only an event causes one.
     deadline_us: u64,
 
-    // For `seats.rs`.
+    // For `voter_records.rs`.
     /// [`Start::address`]
     address: u32,
     /// [`Start::has_met_earlier_release`]
@@ -250,7 +250,7 @@ pub(crate) struct LifeCycle {
     /// Voter records are due or uncommitted, so each advance of the commit index causes a review.
     awaits_commit: bool,
     /// The voters whose records are open in the effective members.
-    open_seats: Box<[NodeId]>,
+    open_voter_records: Box<[NodeId]>,
 
     // For `list.rs` and `problems.rs`.
     requester: Option<Box<Requester>>,
@@ -286,7 +286,7 @@ impl LifeCycle {
             defers_commit: false,
             defers_proposals: false,
             awaits_commit: false,
-            open_seats: Box::default(),
+            open_voter_records: Box::default(),
             requester: start.requester.map(Box::new),
             awaits_successor: false,
             leaderless_us: u64::MAX,
@@ -356,8 +356,8 @@ impl LifeCycle {
             return self.leave();
         }
         self.update_deferrals(facts);
-        if let Some(seats) = self.due_seats(facts) {
-            return Some(Action::WriteSeats(seats));
+        if let Some(voter_records) = self.due_voter_records(facts) {
+            return Some(Action::WriteVoterRecords(voter_records));
         }
         let action = self.review_list(now_us, facts, facts.members.joint);
         assert!(
@@ -372,7 +372,7 @@ impl LifeCycle {
     /// Takes the result of the last action, and the facts after that action.
     pub(crate) fn on_outcome(&mut self, now_us: u64, facts: &Facts<'_>, outcome: Outcome) {
         match outcome {
-            Outcome::SeatsPending => {
+            Outcome::VoterRecordsPending => {
                 let action = self.review_list(now_us, facts, true);
                 assert_eq!(action, None, "the list waits for the seats");
                 self.deadline_us = now_us + facts.timeouts.heartbeat_us;
@@ -467,8 +467,8 @@ impl LifeCycle {
     }
 
     /// Whether the voter's record is open, so that the stage drops the voter's promises.
-    pub(crate) fn has_open_seat(&self, id: NodeId) -> bool {
-        self.open_seats.contains(&id)
+    pub(crate) fn has_open_voter_record(&self, id: NodeId) -> bool {
+        self.open_voter_records.contains(&id)
     }
 
     /// Whether this leader has a new directory that waits for a member's record. The group must not

@@ -85,7 +85,7 @@ impl LifeCycle {
             is_dropped(one.id)
                 || group.has_other_directory(one)
                 || group.has_moved(one)
-                || self.has_open_seat(one.id)
+                || self.has_open_voter_record(one.id)
         };
         let (voters, gone) = lost_quorum(group.members.members(), is_gone)?;
         let is_member = group.members.member(self.own.id).is_some();

@@ -6,7 +6,7 @@ use storage::{HistoryId, Incarnation};
 use super::*;
 use crate::flow::links::writers::NetworkWriter;
 use crate::life_cycle::desired::tests::members;
-use crate::life_cycle::members::open_seats;
+use crate::life_cycle::members::open_voter_records;
 use crate::wire::level::Level;
 use crate::wire::member_status::address_number;
 
@@ -70,7 +70,7 @@ impl Node {
     /// The bootstrap is committed, and the record of node 3 is open.
     fn bootstrapped() -> Self {
         let mut node = Self::elected();
-        node.write_seats();
+        node.write_voter_records();
         node.commit();
         assert_eq!(node.review(), None);
         node
@@ -147,20 +147,20 @@ impl Node {
 
     /// Appends the voter records, which have to be the next action. Returns the ids of the open
     /// records.
-    fn write_seats(&mut self) -> Vec<u32> {
-        let mut seats = match self.review() {
-            Some(Action::WriteSeats(seats)) => seats,
+    fn write_voter_records(&mut self) -> Vec<u32> {
+        let mut voter_records = match self.review() {
+            Some(Action::WriteVoterRecords(voter_records)) => voter_records,
             other => panic!("{other:?}"),
         };
-        self.with_facts(|it, facts| it.confirm_addresses(facts, &mut seats));
-        self.members = Arc::new(seats);
+        self.with_facts(|it, facts| it.confirm_addresses(facts, &mut voter_records));
+        self.members = Arc::new(voter_records);
         self.life_cycle.on(Event::MembersChanged {
             members: &self.members,
             is_committed: false,
         });
         self.with_facts(LifeCycle::update_deferrals);
-        self.with_facts(|it, facts| it.on_outcome(0, facts, Outcome::SeatsPending));
-        open_seats(&self.members).map(|id| id.0).collect()
+        self.with_facts(|it, facts| it.on_outcome(0, facts, Outcome::VoterRecordsPending));
+        open_voter_records(&self.members).map(|id| id.0).collect()
     }
 
     fn commit(&mut self) {
@@ -170,7 +170,7 @@ impl Node {
 }
 
 #[test]
-fn proposals_and_commits_wait_for_the_first_seats() {
+fn proposals_and_commits_wait_for_the_first_voter_records() {
     let deferrals = |it: &LifeCycle| {
         [
             it.defers_proposals(),
@@ -179,7 +179,7 @@ fn proposals_and_commits_wait_for_the_first_seats() {
         ]
     };
     let mut node = Node::elected();
-    assert_eq!(node.write_seats(), [3]);
+    assert_eq!(node.write_voter_records(), [3]);
     assert_ne!(node.members.history, HistoryId::NONE, "an id was drawn");
     assert_eq!(deferrals(&node.life_cycle), [true; 3]);
     node.commit();
@@ -196,7 +196,7 @@ fn a_bootstrapped_group_has_no_timer_and_ignores_commits() {
 }
 
 #[test]
-fn only_a_leader_acts_and_a_seat_goes_before_the_list() {
+fn only_a_leader_acts_and_a_voter_record_goes_before_the_list() {
     let mut node = Node::bootstrapped();
     node.set_lists("1 2");
     node.admit(NodeId(3));
@@ -204,7 +204,7 @@ fn only_a_leader_acts_and_a_seat_goes_before_the_list() {
     assert_eq!(node.review(), None);
     node.leads = true;
     node.life_cycle.on(Event::RoleChanged);
-    assert!(node.write_seats().is_empty());
+    assert!(node.write_voter_records().is_empty());
     node.commit();
     assert!(matches!(node.review(), Some(Action::ChangeMembers { .. })));
 }
@@ -237,25 +237,25 @@ fn a_node_leaves_only_when_both_rings_are_drained() {
 }
 
 #[test]
-fn no_address_is_confirmed_before_a_late_initial_member_has_its_seat() {
+fn no_address_is_confirmed_before_a_late_initial_member_has_its_voter_record() {
     let mut node = Node::bootstrapped();
     node.announce(NodeId(3));
     assert_eq!(node.review(), None);
     node.admit(NodeId(3));
-    assert!(node.write_seats().is_empty());
+    assert!(node.write_voter_records().is_empty());
     let mut members = node.members.members().iter();
     assert!(members.all(Member::has_confirmed_address));
 }
 
 #[test]
-fn late_initial_members_get_their_seats_together_if_the_quorum_needs_both() {
+fn late_initial_members_get_their_voter_records_together_if_the_quorum_needs_both() {
     let mut node = Node::elected_among("1 2 3 4 5");
     node.admit(NodeId(3));
-    assert_eq!(node.write_seats(), [4, 5]);
+    assert_eq!(node.write_voter_records(), [4, 5]);
     node.commit();
     (2..=3).for_each(|id| node.met.set_up(NodeId(id), false));
     node.admit(NodeId(4));
     assert_eq!(node.review(), None);
     node.admit(NodeId(5));
-    assert!(node.write_seats().is_empty());
+    assert!(node.write_voter_records().is_empty());
 }

@@ -179,7 +179,8 @@ fn the_vote_of_an_empty_voter_counts_only_if_all_voters_agree() {
     );
 }
 
-/// Otherwise former members would claim a leader, and could stop a group that has their seats.
+/// Otherwise former members would claim a leader, and could stop a group that has their voter
+/// records.
 #[test]
 fn a_learner_forgets_a_leader_that_it_hears_no_more() {
     let memberships = vec![(0, Membership::of_voters(ids([2, 3])))];

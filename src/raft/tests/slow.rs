@@ -230,7 +230,7 @@ fn the_long_frames_of_other_groups_do_not_stand_for_a_silent_leader() {
 }
 
 #[test]
-fn the_read_of_an_open_seat_needs_a_confirmation() {
+fn the_read_of_an_open_voter_record_needs_a_confirmation() {
     let mut group = Timed::new(1, 0, &[0; 3]);
     group.cluster.call(1, |core, now_us, _| {
         core.read_with_confirmation(now_us, NodeId(2), 1, 7)

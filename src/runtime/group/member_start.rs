@@ -195,15 +195,18 @@ impl MemberStart {
 /// otherwise 0. Asks the resolver if they differ.
 pub(crate) fn alias(config: &Config, recovered: &Recovered) -> u32 {
     let (members, own) = (recovered.memberships().last(), &config.host.addr);
-    let seat = members.and_then(|it| it.member(config.host.id));
+    let voter_record = members.and_then(|it| it.member(config.host.id));
     let resolve = |address: &str| Vec::from_iter(address.to_socket_addrs().into_iter().flatten());
-    let is_alias = |seat: &&Member| {
-        seat.has_confirmed_address() && seat.address != *own && {
+    let is_alias = |voter_record: &&Member| {
+        voter_record.has_confirmed_address() && voter_record.address != *own && {
             let present = resolve(own);
-            resolve(&seat.address).iter().any(|it| present.contains(it))
+            resolve(&voter_record.address)
+                .iter()
+                .any(|it| present.contains(it))
         }
     };
-    seat.filter(is_alias)
+    voter_record
+        .filter(is_alias)
         .map_or(0, |it| address_number(&it.address))
 }
 

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use storage::Incarnation;
 
 use crate::event::public_index;
-use crate::life_cycle::members::{ids_of, seat_of};
-use crate::life_cycle::rules::Seat;
+use crate::life_cycle::members::{ids_of, voter_record_of};
+use crate::life_cycle::rules::VoterRecord;
 use crate::raft::Membership;
 use crate::sim::invariants::Violation;
 use crate::sim::invariants::leadership::Leadership;
@@ -125,7 +125,7 @@ impl KnownMembers {
 
     /// Whether the committed members, or later ones, have this voter without a directory, or with
     /// another than the one with which it has rejoined. Its votes do not count then.
-    pub(crate) fn lacks_seat(
+    pub(crate) fn lacks_voter_record(
         &self,
         leadership: &Leadership,
         id: NodeId,
@@ -133,9 +133,9 @@ impl KnownMembers {
     ) -> bool {
         let (committed, _) = self.committed(leadership);
         let mut later = self.by_entry.range((committed, 0)..);
-        later.any(|(_, (_, stored))| match seat_of(stored, id) {
-            Seat::Held(holder) => rejoined_with.is_some_and(|own| own != holder),
-            seat => seat == Seat::Open,
+        later.any(|(_, (_, stored))| match voter_record_of(stored, id) {
+            VoterRecord::Held(holder) => rejoined_with.is_some_and(|own| own != holder),
+            voter_record => voter_record == VoterRecord::Open,
         })
     }
 

@@ -219,7 +219,7 @@ impl RaftChecks {
         findings: &mut Findings,
     ) -> CheckResult {
         let committed = if process.shared.life_cycle.flags().is_tentative {
-            // The other stages learn of no commit before that of the seats.
+            // The other stages learn of no commit before that of the voter records.
             process.core().commit()
         } else {
             process.shared.watermarks.committed.get()

@@ -24,10 +24,10 @@
 //! | *no command is needed* | one proper move (`moves.rs`) on a site that was right | every move after any rollback or skipped command; an empty clone at an address that any server lists for its id, even a stopped one |
 //! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | an obeyed step | the directory of a node that a reset has excluded |
 //! | *the operator can put things right* (`remedies.rs`) | a repair | a remedy may stop the cluster beside, or found either cluster anew |
-//! | *a settled group is not stopped*: no holder of one of its seats is excluded (`meetings.rs`, like the next rows) | the directory of a seat runs after a probe | the operator's reset on a member's directory; a rollback; a holder whose log lacks its seat, as an empty one does; a joint change of the members |
-//! | *a settled majority serves* | after a probe, the directories of most seats run at their addresses, and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was settled |
+//! | *a settled group is not stopped*: no holder of one of its voter records is excluded (`meetings.rs`, like the next rows) | the directory of a voter record runs after a probe | the operator's reset on a member's directory; a rollback; a holder whose log lacks its voter record, as an empty one does; a joint change of the members |
+//! | *a settled majority serves* | after a probe, the directories of most voter records run at their addresses, and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was settled |
 //! | *a meeting is not silent*: both nodes show a refusal | two nodes of different histories have met on a site that is not right, and one has the other's id and address as a voter | a node that is excluded or has changed its history since |
-//! | *no group serves over another one's data* at an open seat, or as the only voter where a serving group has a seat | two histories have met in that way | the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
+//! | *no group serves over another one's data* at an open voter record, or as the only voter where a serving group has a voter record | two histories have met in that way | the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
 //! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a running node of a site that is right | an id that another running process has |
 //!
 //! The operator also avoids these cases (`moves.rs`, `leftovers.rs`), so no check sees them. Those
@@ -35,14 +35,15 @@
 //!
 //! | avoided case | why |
 //! |---|---|
-//! | "copy at a listed address": the members follow lists, of which a majority has the copy's address for the original's id. The copy gets another address | the seat moves to the copy, which the operator then takes away |
+//! | "copy at a listed address": the members follow lists, of which a majority has the copy's address for the original's id. The copy gets another address | the voter record moves to the copy, which the operator then takes away |
 //! | a copy or the old machine of an only voter | it elects itself |
 //! | an old machine that boots before the new address is confirmed | no peer can tell it from the moved node |
-//! | a copy that announces another address than its own, or whose seat has no confirmed address | no peer can tell it from the original |
+//! | a copy that announces another address than its own, or whose voter record has no confirmed address | no peer can tell it from the original |
 //! | an empty clone of an only voter | it would bootstrap a group of its own |
 //!
 //! The operator starts a copy, leaves a machine behind, or skips a command only while all members
-//! run, hold their seats and have the same members. The skipped entry is one that no run reaches.
+//! run, hold their voter records and have the same members. The skipped entry is one that no run
+//! reaches.
 
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ impl Site<'_> {
         let running = self.servers[at].running.as_mut().expect("it runs");
         let shared = running.process.shared.clone();
         // A node that joins may get entries before it has recorded its group, and an initial member
-        // that has restarted before the seats.
+        // that has restarted before the voter records.
         let is_undrawn =
             shared.life_cycle.flags().is_tentative && shared.report.members.get().index == 0;
         if running.history_id().is_some() && !is_undrawn {
@@ -240,9 +241,9 @@ impl Site<'_> {
         violation(names::FAULT_HAS_CAUSE, format!("s{at}: {fault}"))
     }
 
-    /// An exclusion for another directory needs one with the node's id, that for a shared seat
-    /// another history with one of the node's members, and that for a divergence a history that is
-    /// rolled back.
+    /// An exclusion for another directory needs one with the node's id, that for a shared voter
+    /// record another history with one of the node's members, and that for a divergence a history
+    /// that is rolled back.
     fn check_exclusion(&mut self, at: usize, cause: ExclusionCause) -> CheckResult {
         trace!(self, "s{at} is excluded: {cause:?}");
         let (server, histories) = (&self.servers[at], &self.histories);

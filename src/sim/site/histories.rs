@@ -61,8 +61,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// The voters, if the group is *settled*: it has several, all seats are held, and a client has
-    /// written to it.
+    /// The voters, if the group is *settled*: it has several, all voter records are held, and a
+    /// client has written to it.
     pub(super) fn settled_voters(&self) -> Option<Vec<&storage::Member>> {
         self.held_voters().filter(|_| !self.committed.joint)
     }
@@ -234,23 +234,23 @@ impl Site<'_> {
     }
 
     /// A server leads its history in this term. A restored one begins again if each voter's id is
-    /// taken by a directory without seats.
+    /// taken by a directory without voter records.
     pub(super) fn note_leader(&mut self, at: usize, history: usize, term: u64) {
         let of = &mut self.histories[history];
         if !of.leaderships.insert((at, term)) || of.begin != Begin::Restored || of.hashes.len() < 2
         {
             return;
         }
-        let has_no_seats = |it: &&Server| {
+        let has_no_voter_records = |it: &&Server| {
             it.dir.members.index == 0 && it.dir.history.is_none_or(|own| own == history)
         };
-        let unseated = || {
+        let unrecorded = || {
             self.servers
                 .iter()
                 .filter(|it| it.is_on())
-                .filter(has_no_seats)
+                .filter(has_no_voter_records)
         };
-        let is_taken = |id: &NodeId| unseated().any(|it| it.id == *id);
+        let is_taken = |id: &NodeId| unrecorded().any(|it| it.id == *id);
         let members = &self.servers[at].dir.members;
         let are_taken = voters_of(members).all(|voters| voters.iter().all(is_taken));
         if members.index == 0 && are_taken {

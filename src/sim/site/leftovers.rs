@@ -20,7 +20,7 @@ impl Site<'_> {
     pub(super) fn is_steady(&mut self) -> bool {
         self.servers.iter_mut().for_each(|server| server.look());
         let first = &self.servers[self.wanted[0]].dir.members;
-        let is_seated = |at: &usize| {
+        let is_recorded = |at: &usize| {
             let server = &self.servers[*at];
             let is_own = |it: &storage::Member| {
                 let is_held = it.voter && it.incarnation == server.dir.incarnation;
@@ -31,7 +31,7 @@ impl Site<'_> {
         };
         !first.joint
             && first.members().len() == self.wanted.len()
-            && self.wanted.iter().all(is_seated)
+            && self.wanted.iter().all(is_recorded)
     }
 
     /// Gives the machine beside `original` a copy of its directory, and returns that machine.
@@ -70,7 +70,7 @@ impl Site<'_> {
     /// but one member meanwhile. The site [is steady](Self::is_steady).
     pub(super) fn run_copy(&mut self, original: usize, partner: usize) -> CheckResult {
         let at = self.copy_beside(original);
-        // The members follow the lists of a majority, which moves the seat to the copy.
+        // The members follow the lists of a majority, which moves the voter record to the copy.
         let line = self.servers[at].line();
         let listers = self
             .wanted

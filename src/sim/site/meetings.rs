@@ -13,8 +13,8 @@ use crate::sim::site::{Site, names};
 use crate::sim::world::trace;
 use crate::status::{ExclusionCause, Role, Status};
 
-/// Two servers of different histories that have met. The first has a seat with the id and the
-/// address of the second.
+/// Two servers of different histories that have met. The first has a voter record with the id and
+/// the address of the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rivals {
     servers: [usize; 2],
@@ -42,12 +42,16 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Counts the running directories of seats, and those whose exclusion
+    /// Counts the running directories of voter records, and those whose exclusion
     /// [`check_stop`](Self::check_stop) would excuse.
     pub(super) fn count_holders(&mut self) {
         for of in &self.histories {
             let voters = of.held_voters().unwrap_or_default();
-            for server in self.servers.iter().filter(|it| runs_seat(&voters, it)) {
+            for server in self
+                .servers
+                .iter()
+                .filter(|it| runs_voter_record(&voters, it))
+            {
                 let is_exempt = of.was_reset || of.is_rolled_back || !is_holder(of, server);
                 self.counts
                     .add_occasion(names::GROUP_NOT_STOPPED, is_exempt);
@@ -69,7 +73,10 @@ impl Site<'_> {
                 };
                 !server.list.iter().any(is_wrong)
             };
-            let running = self.servers.iter().filter(|it| runs_seat(&voters, it));
+            let running = self
+                .servers
+                .iter()
+                .filter(|it| runs_voter_record(&voters, it));
             if 2 * running.clone().filter(lists_rightly).count() <= voters.len() {
                 continue;
             }
@@ -131,7 +138,7 @@ impl Site<'_> {
         self.status(at).is_some_and(|it| it.role == Role::Leader)
     }
 
-    /// Adds the servers that have met, and whose histories share a seat.
+    /// Adds the servers that have met, and whose histories share a voter record.
     pub(super) fn find_rivals(&mut self, rivals: &mut Vec<Rivals>) {
         let count = self.servers.len();
         for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
@@ -139,8 +146,8 @@ impl Site<'_> {
             else {
                 continue;
             };
-            let has_seat = seat_for(&self.servers[a], &self.servers[b]).is_some();
-            if ours == theirs || !has_seat || !self.network.state().have_met(a, b) {
+            let has_voter_record = voter_record_for(&self.servers[a], &self.servers[b]).is_some();
+            if ours == theirs || !has_voter_record || !self.network.state().have_met(a, b) {
                 continue;
             }
             let pair = Rivals {
@@ -168,7 +175,8 @@ impl Site<'_> {
             let [a, b] = pair.servers;
             let are_there =
                 pair.servers.map(|at| self.active_history(at)) == pair.histories.map(Some);
-            let are_rivals = are_there && seat_for(&self.servers[a], &self.servers[b]).is_some();
+            let are_rivals =
+                are_there && voter_record_for(&self.servers[a], &self.servers[b]).is_some();
             let must_show = are_rivals && self.network.state().have_met(a, b);
             self.counts.add_occasion(names::MEETING_SHOWN, !must_show);
             let is_silent = |at| self.status(at).is_some_and(|it| it.refusals.is_empty());
@@ -196,15 +204,15 @@ impl Site<'_> {
             return Ok(true);
         }
         let (one, other) = (&self.servers[a], &self.servers[b]);
-        let seat = seat_for(one, other).expect("the servers are rivals");
+        let voter_record = voter_record_for(one, other).expect("the servers are rivals");
         let is_serving = self.served[b] == Some(theirs);
-        let (unsettled, settled) = match seat.incarnation {
+        let (unsettled, settled) = match voter_record.incarnation {
             Incarnation::NONE if !self.has_data(other, theirs) => return Ok(true),
             Incarnation::NONE if !is_serving && self.histories[ours].begin == Begin::Restored => {
                 return Ok(false);
             }
             Incarnation::NONE => (ours, theirs),
-            _ if is_serving && other.dir.members.is_only_voter(seat.id) => (theirs, ours),
+            _ if is_serving && other.dir.members.is_only_voter(voter_record.id) => (theirs, ours),
             _ => return Ok(true),
         };
         let mut ancestors = std::iter::successors(Some(unsettled), |it| self.histories[*it].parent);
@@ -228,30 +236,30 @@ impl Site<'_> {
     }
 }
 
-/// Whether the server runs the directory of one of these seats, at that seat's address.
-fn runs_seat(voters: &[&storage::Member], server: &Server) -> bool {
+/// Whether the server runs the directory of one of these voter records, at its recorded address.
+fn runs_voter_record(voters: &[&storage::Member], server: &Server) -> bool {
     let is_own = |it: &&storage::Member| {
         it.incarnation == server.dir.incarnation && it.address == server.address
     };
     server.running.is_some() && voters.iter().any(is_own)
 }
 
-/// Whether the group is settled, and the server runs the directory of one of its seats, at that
-/// seat's address.
+/// Whether the group is settled, and the server runs the directory of one of its voter records, at
+/// its recorded address.
 fn is_holder(of: &History, server: &Server) -> bool {
     let dir = &server.dir;
     let is_own =
         |it: &&storage::Member| it.incarnation == dir.incarnation && it.address == server.address;
-    let has_seat =
+    let has_voter_record =
         dir.members.history == of.key.1 && dir.members.members().iter().any(|it| is_own(&it));
-    has_seat
+    has_voter_record
         && of
             .settled_voters()
             .is_some_and(|voters| voters.iter().any(is_own))
 }
 
 /// The voter in one server's log that has the id and the address of the other.
-fn seat_for<'a>(one: &'a Server, other: &Server) -> Option<&'a storage::Member> {
+fn voter_record_for<'a>(one: &'a Server, other: &Server) -> Option<&'a storage::Member> {
     let member = one.dir.members.member(other.id);
     member.filter(|it| it.voter && it.address == other.address)
 }

@@ -1,9 +1,9 @@
 //! Raft's invariants on a site. Each history has its own [`RaftChecks`], and the history id in
 //! a node's log says to which history the node belongs.
 //!
-//! A history's checks begin after the entry that has drawn its number: the seats, or the members of
-//! a reset. Those of a restored group begin after its backup. Before that entry, initial members
-//! that have never met cannot be told from one group.
+//! A history's checks begin after the entry that has drawn its number: the voter records, or the
+//! members of a reset. Those of a restored group begin after its backup. Before that entry, initial
+//! members that have never met cannot be told from one group.
 //!
 //! A rollback breaks Raft's assumptions (`histories.rs`), and ends the checks of its history. New
 //! checks begin when the site is right again.

@@ -16,7 +16,7 @@
 //! | there is a leader with other members | `ringraft admin set` |
 //! | without `follow_list`: a member with a new directory does not serve | removes it, lets it join, and adds it |
 //! | a wrong address has stopped the cluster beside, and is corrected | empties its nodes that have joined the site's group, and resumes the others |
-//! | a node beside stays out of its group, where an empty node of the site has taken its open seat | removes it, lets it join, and adds it |
+//! | a node beside stays out of its group, where an empty node of the site has taken its open voter record | removes it, lets it join, and adds it |
 //! | the empty nodes beside have met the site before their bootstrap, and wait to join it | empties all of them |
 //! | an empty node beside has joined the site's group through a reused address, and its own cluster serves and refuses it | empties its directory |
 //! | after a rollback, some members serve and others do not | empties the directories of the others |
@@ -221,8 +221,8 @@ impl Site<'_> {
         Ok(self.remedy(BESIDE_BOOTSTRAPPED_ANEW, &beside))
     }
 
-    /// With the same name and ids, only addresses tell two clusters apart, and an open seat counts
-    /// at any.
+    /// With the same name and ids, only addresses tell two clusters apart, and an open voter record
+    /// counts at any.
     fn rejoin_beside(&mut self) -> Applied {
         let beside = OWN..self.servers.len();
         let Some(serving) = beside
@@ -232,7 +232,8 @@ impl Site<'_> {
             return Ok(false);
         };
         let (history, members) = (self.served[serving], &self.servers[serving].dir.members);
-        let is_lost = |at: &usize| self.servers[*at].is_on() && !self.holds_seat(*at, members);
+        let is_lost =
+            |at: &usize| self.servers[*at].is_on() && !self.holds_voter_record(*at, members);
         let lost = Vec::from_iter(beside.filter(is_lost));
         let cluster = self.status(serving).map(|it| (it.cluster, true));
         for &at in &lost {
@@ -298,8 +299,8 @@ impl Site<'_> {
                 return false;
             };
             let is_member = kept.members.list.iter().any(|one| one.id == status.id);
-            // An initial member that has not seen the seats yet has only the low half of the
-            // number.
+            // An initial member that has not seen the voter records yet has only the low half of
+            // the number.
             let is_late = status.applied == 0
                 && HistoryId(status.founding).has_same_list(HistoryId(kept.founding));
             let has_no_other = is_late || [0, kept.founding].contains(&status.founding);
@@ -309,8 +310,9 @@ impl Site<'_> {
                 .history
                 .is_some_and(|it| it != history);
             let dir = &self.servers[*at].dir;
-            let seat = self.servers[kept_at].dir.members.member(status.id);
-            let is_replaced = seat.is_some_and(|it| !it.incarnation.allows(dir.incarnation));
+            let voter_record = self.servers[kept_at].dir.members.member(status.id);
+            let is_replaced =
+                voter_record.is_some_and(|it| !it.incarnation.allows(dir.incarnation));
             let is_outdated = is_replaced && status.last > 0 && self.served[*at].is_none();
             let number = |at: usize| self.servers[at].running.as_ref().map(|it| it.history_id());
             let skips_other = self.has_skipped && status.last > 0 && number(*at) != number(kept_at);
@@ -347,18 +349,19 @@ impl Site<'_> {
         statuses.find(|status| status.role == Role::Leader)
     }
 
-    /// Whether a server runs the directory of its seat among these members.
-    fn holds_seat(&self, at: usize, members: &Membership) -> bool {
+    /// Whether a server runs the directory of its voter record among these members.
+    fn holds_voter_record(&self, at: usize, members: &Membership) -> bool {
         let server = &self.servers[at];
-        let seat = members.member(server.id);
-        server.is_on() && seat.is_some_and(|it| it.incarnation == server.dir.incarnation)
+        let voter_record = members.member(server.id);
+        server.is_on() && voter_record.is_some_and(|it| it.incarnation == server.dir.incarnation)
     }
 
-    /// Whether it does so at another address than the seat's.
+    /// Whether it does so at another address than the recorded one.
     fn has_moved(&self, at: usize, members: &Membership) -> bool {
         let server = &self.servers[at];
-        let seat = members.member(server.id);
-        self.holds_seat(at, members) && seat.is_some_and(|it| it.address != server.address)
+        let voter_record = members.member(server.id);
+        self.holds_voter_record(at, members)
+            && voter_record.is_some_and(|it| it.address != server.address)
     }
 
     pub(super) fn reset_members(&mut self) -> Applied {

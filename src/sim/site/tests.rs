@@ -304,7 +304,8 @@ fn a_copy_forms_no_majority_with_a_member_that_lists_its_address() -> CheckResul
 
 /// The leader alone has the move, so the third member would still elect the old machine.
 #[test]
-fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -> CheckResult {
+fn a_cluster_beside_gets_back_an_open_voter_record_that_a_node_of_the_site_has_taken() -> CheckResult
+{
     let mut site = site_of_three(|plan| !plan.follows && plan.is_named);
     site.plan.config.group.found_with_all = false;
     let outdated = site.wanted_list();
@@ -326,7 +327,7 @@ fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -
     site.restart_all(&[1], &outdated)?;
     site.run_for(3_000_000)?;
     assert_eq!(
-        second_seat_beside(&mut site),
+        second_voter_record_beside(&mut site),
         site.servers[1].dir.incarnation
     );
     site.restart_all(&[OWN + 1], &list)?;
@@ -334,20 +335,21 @@ fn a_cluster_beside_gets_back_an_open_seat_that_a_node_of_the_site_has_taken() -
     let remedy = "remedy: node beside removed and added again";
     assert!(site.counts.of(remedy) > 0);
     assert_eq!(
-        second_seat_beside(&mut site),
+        second_voter_record_beside(&mut site),
         site.servers[OWN + 1].dir.incarnation
     );
     Ok(())
 }
 
-/// The directory that holds the seat of node 2 in the cluster beside.
-fn second_seat_beside(site: &mut Site<'_>) -> Incarnation {
+/// The directory that holds the voter record of node 2 in the cluster beside.
+fn second_voter_record_beside(site: &mut Site<'_>) -> Incarnation {
     site.servers[OWN].look();
-    let seat = site.servers[OWN].dir.members.member(NodeId(2));
-    seat.expect("it is a member").incarnation
+    let voter_record = site.servers[OWN].dir.members.member(NodeId(2));
+    voter_record.expect("it is a member").incarnation
 }
 
-/// The node has its seat in the new cluster, but no entry, when the former cluster takes it.
+/// The node has its voter record in the new cluster, but no entry, when the former cluster takes
+/// it.
 #[test]
 fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> CheckResult {
     let mut site = site_of_three(|plan| plan.follows && !plan.is_named);
@@ -365,7 +367,7 @@ fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> C
     site.run_for(5_000_000)?;
     site.mount(stray, 0)?;
     assert_eq!(
-        second_seat_beside(&mut site),
+        second_voter_record_beside(&mut site),
         site.servers[stray].dir.incarnation
     );
     site.network.state().partition(0b101 << OWN);
@@ -380,9 +382,11 @@ fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> C
     Ok(())
 }
 
-/// The leader can commit only an entry that gives the seat, and cannot append a second one before.
+/// The leader can commit only an entry that gives the voter record, and cannot append a second one
+/// before.
 #[test]
-fn a_late_initial_member_gets_its_seat_although_the_second_one_has_just_stopped() -> CheckResult {
+fn a_late_initial_member_gets_its_voter_record_although_the_second_one_has_just_stopped()
+-> CheckResult {
     // Only in some schedules is the leader's review faster than its file of peers.
     (0..20).try_for_each(exchange_initial_members)
 }

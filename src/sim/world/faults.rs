@@ -403,14 +403,14 @@ impl World<'_> {
     fn may_damage(&self, at: Replica) -> bool {
         let node = &self.nodes[at];
         let group = &self.groups[at.group];
-        let holds_seat = |id| {
+        let holds_voter_record = |id| {
             let directory = self.nodes[Replica::of(at.group, id)].rejoined_with;
             !group
                 .raft
                 .members
-                .lacks_seat(&group.raft.leadership, id, directory)
+                .lacks_voter_record(&group.raft.leadership, id, directory)
         };
-        let remains = |id| id != at.id() && self.is_intact(at.group, id) && holds_seat(id);
+        let remains = |id| id != at.id() && self.is_intact(at.group, id) && holds_voter_record(id);
         node.damaged.is_none()
             && !node.is_left_behind
             && node.starts > 0

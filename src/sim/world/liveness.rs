@@ -189,9 +189,9 @@ impl World<'_> {
         self.restart_at_once(former.host)
     }
 
-    /// A node that was reset before it had the seats has bootstrapped a new history, which yields
-    /// to a former member's data until a client writes. So does a member that has joined after any
-    /// reset. The operator stops the former members and resumes the excluded node, as
+    /// A node that was reset before it had the voter records has bootstrapped a new history, which
+    /// yields to a former member's data until a client writes. So does a member that has joined
+    /// after any reset. The operator stops the former members and resumes the excluded node, as
     /// `docs/operating.md` says, and the group has to serve then.
     fn resume_after_empty_reset(&mut self, group: usize) -> CheckResult {
         let Some(excluded) = self.yielded_node(group)? else {

@@ -28,8 +28,8 @@ use crate::types::Index;
 
 /// Most actions of this kind come to nothing: a reset ends what the other actions have prepared.
 const LOSES_PPM: u64 = 300_000;
-/// The first leader writes the seats and the number of the history here.
-const SEATS_INDEX: Index = 2;
+/// The first leader writes the voter records and the number of the history here.
+const VOTER_RECORDS_INDEX: Index = 2;
 
 /// The loss.
 impl World<'_> {
@@ -240,7 +240,7 @@ impl World<'_> {
         trace!(self, at => "goes on alone from {entry:?}, with {kept} of {committed} committed entries");
         let operator = group.operator.as_mut().expect("it has asked for this");
         operator.sent.clear();
-        operator.has_reset_empty_node |= kept < SEATS_INDEX;
+        operator.has_reset_empty_node |= kept < VOTER_RECORDS_INDEX;
         let survivor = operator.survivor.as_mut().expect("it was chosen");
         survivor.entry = Some(entry.0);
         let keeps = std::mem::replace(&mut survivor.keeps, 0);

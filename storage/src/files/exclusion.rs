@@ -72,10 +72,10 @@ pub enum ExclusionCause {
     /// An entry that is committed here conflicts with one that the peer has committed as its
     /// leader, or the two have different entries with one index and one term.
     Diverged,
-    /// The node's group has no commands, and shares a seat with the peer's.
+    /// The node's group has no commands, and shares a voter record with the peer's.
     NoCommands,
-    /// The peer's group has a leader, and a seat at an address of the node's group.
-    SeatTaken,
+    /// The peer's group has a leader, and a voter record at an address of the node's group.
+    VoterRecordTaken,
     /// The members of the node's group were reset on the peer.
     Reset,
 }
@@ -86,7 +86,7 @@ impl ExclusionCause {
         Self::BootstrappedOver,
         Self::Diverged,
         Self::NoCommands,
-        Self::SeatTaken,
+        Self::VoterRecordTaken,
         Self::Reset,
     ];
 

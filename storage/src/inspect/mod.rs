@@ -131,7 +131,7 @@ impl Inspection {
                 ExclusionCause::OtherDirectory => "it knows this node by another one",
                 ExclusionCause::BootstrappedOver
                 | ExclusionCause::NoCommands
-                | ExclusionCause::SeatTaken => "its group shares a seat with that node's",
+                | ExclusionCause::VoterRecordTaken => "its group shares a seat with that node's",
                 ExclusionCause::Reset => "the members of its group were reset on that node",
                 ExclusionCause::Diverged => "its committed entries contradict that node's",
             };

@@ -306,7 +306,7 @@ fn a_waiting_subscriber_is_told_that_its_node_was_removed() {
             .map_ok(drop)
     };
     assert_eq!(poll(), Poll::Pending);
-    // A new leader may still be writing the seats.
+    // A new leader may still be writing the voter records.
     until("the node is removed", || {
         let members = three.nodes[0].members();
         let change = three.nodes[0].change_members(&members.list[..2], members.index);

@@ -30,8 +30,8 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
             let guilty = node.propose(bad).expect("it is taken");
             let after = node.propose(b"after").expect("it is taken");
             // Both are appended before the first of them is applied: now, after the term's own
-            // entry, the seats and `good`, or, where one thread runs all stages, together once it
-            // continues.
+            // entry, the voter records and `good`, or, where one thread runs all stages, together
+            // once it continues.
             if threads != Threads::Shared {
                 until("all are in the log", || node.status().last == 5);
             }

@@ -168,11 +168,11 @@ fn until_held_back(nodes: &[Node], by: u32) {
     });
 }
 
-fn until_seated(nodes: &[Node]) {
-    let is_seated =
+fn until_voters_are_recorded(nodes: &[Node]) {
+    let is_recorded =
         |status: ringraft::status::Status| status.applied > 0 && status.open_seats.is_empty();
     until("all founders have joined", || {
-        nodes.iter().map(Node::status).all(is_seated)
+        nodes.iter().map(Node::status).all(is_recorded)
     });
 }
 
@@ -193,7 +193,7 @@ fn a_rolling_upgrade_under_load_can_go_back_until_all_switch_at_one_index() {
     let places = Places::new();
     let app = |version| Sessions::new(release(version), SessionLimits::default());
     let nodes = [1, 2, 3].map(|id| places.builder(id).start(app(0)).expect("it starts"));
-    until_seated(&nodes);
+    until_voters_are_recorded(&nodes);
     let mut session = Session::open(nodes.clone(), DEADLINE).expect("it opens");
     let shared = Arc::new(Mutex::new(nodes));
     let answered = Arc::new(AtomicU64::new(0));
@@ -272,7 +272,7 @@ fn a_rolling_upgrade_under_load_can_go_back_until_all_switch_at_one_index() {
 
 #[test]
 fn a_new_group_has_the_lowest_version_of_its_initial_members_before_the_first_command() {
-    // The third initial member has an open seat.
+    // The third initial member has an open voter record.
     let places = Places::new();
     let nodes = [(0, 2), (1, 3)].map(|(at, version)| {
         let builder = places.initial_member(at).found_with_all(false);
@@ -328,7 +328,7 @@ fn a_member_that_is_away_holds_the_version_back_whatever_it_had_announced() {
     let mut nodes = vec![start(&places, 1), start(&places, 2)];
     commit(&nodes[0], &[0]);
     nodes.push(start(&places, 3));
-    until_seated(&nodes);
+    until_voters_are_recorded(&nodes);
     lead(&nodes, 1);
     add_learner(&nodes[0], &mut places);
     let learner = places.learner(&nodes[0]).start(release(1));

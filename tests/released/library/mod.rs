@@ -21,13 +21,13 @@
 //! | `direct` | a single group with an entry that only a direct write to the journal has |
 //! | `list` | members that follow their list |
 //!
-//! From 7fd74fe4 on, the logs have seats and runs, `repaired` has skipped a command inside a run
-//! and a timer, and there are these cases:
+//! From 7fd74fe4 on, the logs have voter records and runs, `repaired` has skipped a command inside
+//! a run and a timer, and there are these cases:
 //!
 //! | case | what it adds |
 //! |---|---|
 //! | `feed` | like `timers`, on three nodes: outputs, ends of sessions, positions and named holds |
-//! | `seats` | the open seat of an initial member that has never run, and therefore no runs |
+//! | `seats` | the open voter record of an initial member that has never run, and therefore no runs |
 //!
 //! From 20d35f97 on, the directories have commit indexes and confirmed addresses, and there are
 //! these cases:
@@ -658,23 +658,24 @@ fn assert_notes_from(index: u64, node: &Node, expected: &[String]) {
 }
 
 #[test]
-fn the_stored_seats_name_the_directories_and_the_absent_initial_member_takes_its_own() {
+fn the_stored_voter_records_name_the_directories_and_the_absent_initial_member_takes_its_own() {
     with_case("7fd74fe4", "seats", |mut case, dir| {
         let stored = inspect(&dir.join("1/group-0")).expect("read");
-        let seats = stored.membership_in_force().expect("members");
-        assert!(seats.author().is_some(), "{seats:?}");
-        let are_taken = seats
+        let voter_records = stored.membership_in_force().expect("members");
+        assert!(voter_records.author().is_some(), "{voter_records:?}");
+        let are_taken = voter_records
             .members()
             .iter()
-            .map(|seat| seat.incarnation.is_some());
-        assert!(are_taken.eq([true, true, false]), "{seats:?}");
-        for (nodes, open_seats) in [(vec![1, 2], vec![NodeId(3)]), (vec![1, 2, 3], vec![])] {
+            .map(|voter_record| voter_record.incarnation.is_some());
+        assert!(are_taken.eq([true, true, false]), "{voter_records:?}");
+        for (nodes, open_voter_records) in [(vec![1, 2], vec![NodeId(3)]), (vec![1, 2, 3], vec![])]
+        {
             case.nodes = nodes;
             let running = case.start(dir);
             for node in &running.groups[0] {
                 assert!(case.notes(node).1 == case.groups[0].notes);
                 Processes::new().until("only an absent founder has an open seat", || {
-                    (node.status().open_seats == open_seats).then_some(())
+                    (node.status().open_seats == open_voter_records).then_some(())
                 });
                 assert_eq!(node.status().founding, case.groups[0].founding);
             }
@@ -763,8 +764,11 @@ fn stored_commit_index(group: &Path) -> u64 {
 
 fn has_confirmed_addresses(group: &Path) -> bool {
     let stored = inspect(group).expect("read");
-    let seats = stored.membership_in_force().expect("members");
-    seats.members().iter().all(|it| it.has_confirmed_address())
+    let voter_records = stored.membership_in_force().expect("members");
+    voter_records
+        .members()
+        .iter()
+        .all(|it| it.has_confirmed_address())
 }
 
 fn read_case(dir: &Path) -> Case {

@@ -11,8 +11,8 @@
 //!
 //! A *fill* gives a group a further voter. It has the steps 1 to 3, without an old voter.
 //!
-//! A *refill* gives a voter that has lost its replica a new one. That replica asks for its seat,
-//! and the leader makes all further steps (`docs/life-cycle-rules.md`).
+//! A *refill* gives a voter that has lost its replica a new one. That replica asks for its voter
+//! record, and the leader makes all further steps (`docs/life-cycle-rules.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;

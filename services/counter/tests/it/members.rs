@@ -30,7 +30,7 @@ fn members(cluster: &Cluster, id: usize) -> Vec<String> {
     }
 }
 
-/// After a bootstrap or a reset, the leader records the seats by a change of its own.
+/// After a bootstrap or a reset, the leader writes the voter records by a change of its own.
 fn members_without_change(cluster: &Cluster, id: usize) -> Vec<String> {
     let mut lines = Vec::new();
     until("no change is in progress", || {

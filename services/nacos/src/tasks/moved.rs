@@ -23,7 +23,7 @@ use crate::options::Options;
 const PAUSE: Duration = Duration::from_secs(3);
 
 /// Ends when the members have this server at its listed address.
-pub(crate) async fn take_seat(app: Arc<App>) {
+pub(crate) async fn move_voter_record(app: Arc<App>) {
     let mut logged = None;
     loop {
         sleep(PAUSE).await;

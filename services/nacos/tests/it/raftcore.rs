@@ -190,7 +190,7 @@ fn a_server_with_another_address_rejoins() {
 }
 
 #[test]
-fn a_copy_with_an_edited_list_does_not_take_the_seat_of_a_server_that_runs() {
+fn a_copy_with_an_edited_list_does_not_take_the_voter_record_of_a_server_that_runs() {
     let (mut servers, originals) = (Servers::prepare(4), [0, 1, 2]);
     servers.start_listing(&originals, &originals);
     let serves = |servers: &Servers, key| {

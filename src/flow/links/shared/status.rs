@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::event::members_of;
 use crate::flow::links::shared::Shared;
-use crate::life_cycle::members::open_seats;
+use crate::life_cycle::members::open_voter_records;
 use crate::status::{ChangeStatus, RingStatus, Role, SnapshotStatus, Status};
 use crate::util::clock::TOLERANCE_US;
 use crate::wire::level::Level;
@@ -121,7 +121,7 @@ impl Shared {
             version_in_force,
             version_held_back_by: self.consensus.version_held_back_by(version_in_force),
             founding: self.report.members.get().history.0,
-            open_seats: open_seats(&self.report.members.get()).collect(),
+            open_seats: open_voter_records(&self.report.members.get()).collect(),
             members,
             change,
             peers,

@@ -308,7 +308,7 @@ fn a_restored_group_stops_only_for_an_old_one_that_has_a_leader() {
 }
 
 #[test]
-fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
+fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_voter_record() {
     let mut site = Rig::bootstrapped(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     for id in [1, 2] {
@@ -322,7 +322,7 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
         until("they have met", || !site.status(id).refusals.is_empty());
     }
 
-    // The seat of node 3 stays open while node 4 learns, and in the joint members.
+    // The voter record of node 3 stays open while node 4 learns, and in the joint members.
     site.start(4, "1 2 4");
     site.change(&MemberChange::Set(site.list("1 2 4")));
     site.until_members("1 2 4");
@@ -331,7 +331,7 @@ fn a_restored_group_replaces_a_leftover_of_the_old_one_at_an_open_seat() {
 }
 
 #[test]
-fn a_restored_group_gets_its_seats_while_an_initial_member_that_it_has_met_is_away() {
+fn a_restored_group_gets_its_voter_records_while_an_initial_member_that_it_has_met_is_away() {
     let mut site = Rig::bootstrapped(false).with_majority();
     let backup = stop_and_back_up(&mut site);
     (1..=3).for_each(|id| site.wipe(id));
@@ -356,7 +356,7 @@ fn a_restored_group_gets_its_seats_while_an_initial_member_that_it_has_met_is_aw
 }
 
 #[test]
-fn a_change_is_refused_if_the_new_voters_need_an_open_seat() {
+fn a_change_is_refused_if_the_new_voters_need_an_open_voter_record() {
     let mut site = Rig::unnamed(false).with_majority();
     site.start_all("1 2", "1 2 3");
     commit(site.node(1), b"first");

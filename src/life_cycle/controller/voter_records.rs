@@ -28,7 +28,7 @@ use storage::{Author, Member, Membership};
 
 use crate::config::group::is_restored;
 use crate::life_cycle::controller::{Facts, LifeCycle};
-use crate::life_cycle::members::{ids_of, open_seats, with_roles};
+use crate::life_cycle::members::{ids_of, open_voter_records, with_roles};
 use crate::life_cycle::rules::names_empty_voters;
 use crate::types::NodeId;
 use crate::wire::member_status::address_number;
@@ -37,20 +37,20 @@ use crate::wire::member_status::address_number;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The log has no voter records.
-    NoSeats,
+    NoVoterRecords,
     /// The group still has its initial members, and the last entry with their records is not known
     /// to be committed.
     Uncommitted,
     /// The records are committed, or the members have changed since.
-    Seated,
+    Recorded,
 }
 
 impl Phase {
     fn of(facts: &Facts<'_>) -> Self {
         match facts.members.author() {
-            None => Self::NoSeats,
+            None => Self::NoVoterRecords,
             Some(Author::InitialMembers) if !facts.are_members_committed() => Self::Uncommitted,
-            Some(_) => Self::Seated,
+            Some(_) => Self::Recorded,
         }
     }
 }
@@ -65,16 +65,16 @@ impl LifeCycle {
             self.flags.is_tentative = false;
             self.flags.has_later_members |= facts.members.index > 0;
         }
-        let are_due = self.due_seats(facts).is_some();
-        self.defers_commit =
-            self.flags.is_tentative && (phase == Phase::Uncommitted || self.may_seat(facts));
+        let are_due = self.due_voter_records(facts).is_some();
+        self.defers_commit = self.flags.is_tentative
+            && (phase == Phase::Uncommitted || self.may_write_voter_records(facts));
         self.defers_proposals = match phase {
-            Phase::NoSeats => are_due && self.is_new(facts),
+            Phase::NoVoterRecords => are_due && self.is_new(facts),
             Phase::Uncommitted => facts.leads,
-            Phase::Seated => false,
+            Phase::Recorded => false,
         };
         self.awaits_commit = are_due || phase == Phase::Uncommitted;
-        self.open_seats = open_seats(&facts.members).collect();
+        self.open_voter_records = open_voter_records(&facts.members).collect();
         assert!(
             !(self.flags.is_tentative && self.flags.has_commands),
             "{:?} in {phase:?}",
@@ -90,23 +90,23 @@ impl LifeCycle {
     fn is_history_final(&self, facts: &Facts<'_>, phase: Phase) -> bool {
         let is_in_log = facts.members.index > 0;
         let is_fixed_by_members = match phase {
-            Phase::NoSeats => is_in_log || self.keeps_history,
+            Phase::NoVoterRecords => is_in_log || self.keeps_history,
             Phase::Uncommitted => false,
-            Phase::Seated => is_in_log,
+            Phase::Recorded => is_in_log,
         };
         is_fixed_by_members || self.flags.has_commands || self.own.has_joined
     }
 
     /// The entry with voter records that this leader has to append, as soon as the core allows a
     /// membership change.
-    pub(super) fn due_seats(&self, facts: &Facts<'_>) -> Option<Membership> {
+    pub(super) fn due_voter_records(&self, facts: &Facts<'_>) -> Option<Membership> {
         let members = &facts.members;
         if !facts.leads || members.joint {
             return None;
         }
         let is_due = if members.author().is_none() {
-            self.may_seat(facts)
-        } else if open_seats(members).next().is_some() {
+            self.may_write_voter_records(facts)
+        } else if open_voter_records(members).next().is_some() {
             // No membership entry can follow an uncommitted one. So the leader writes an entry only
             // if the voters that are up can commit it. For example, of the voters A to E, D and E
             // have open records, and B and C are down. An entry that named only D could not be
@@ -115,11 +115,11 @@ impl LifeCycle {
             let is_up = |id| id == self.own.id || facts.met.is_up(id);
             let voters = ids_of(members).voters;
             let has_quorum = voters.len() < 2 * voters.iter().filter(|id| is_up(**id)).count();
-            has_quorum && open_seats(members).any(|id| facts.met.is_up(id))
+            has_quorum && open_voter_records(members).any(|id| facts.met.is_up(id))
         } else {
             self.has_unconfirmed_address(facts)
         };
-        is_due.then(|| self.seated(facts))?
+        is_due.then(|| self.with_voter_records(facts))?
     }
 
     /// Whether a group without voter records has had no command of its own: it is in its bootstrap,
@@ -129,11 +129,11 @@ impl LifeCycle {
     }
 
     /// Whether a leader may write the first voter records.
-    fn may_seat(&self, facts: &Facts<'_>) -> bool {
+    fn may_write_voter_records(&self, facts: &Facts<'_>) -> bool {
         let is_awaited = |member: &Member| self.awaits(facts, member.id);
-        let lacks_seats = facts.members.author().is_none();
-        let waits = lacks_seats && facts.members.members().iter().any(is_awaited);
-        !waits && self.seated(facts).is_some()
+        let lacks_voter_records = facts.members.author().is_none();
+        let waits = lacks_voter_records && facts.members.members().iter().any(is_awaited);
+        !waits && self.with_voter_records(facts).is_some()
     }
 
     /// Whether the first voter records wait until this member has connected, because its directory
@@ -150,7 +150,7 @@ impl LifeCycle {
 
     /// The effective members, with the directories that this node has met. In a bootstrap they also
     /// get a newly drawn history id. `None`: the membership would be too long to encode.
-    fn seated(&self, facts: &Facts<'_>) -> Option<Membership> {
+    fn with_voter_records(&self, facts: &Facts<'_>) -> Option<Membership> {
         let members = &*facts.members;
         let author = members.author().unwrap_or(match members.index {
             0 => Author::InitialMembers,
@@ -167,24 +167,25 @@ impl LifeCycle {
             &with_data
         };
         let index = facts.last_index + 1;
-        let mut seated = with_roles(&ids, index, (members, members), named, Some(author)).ok()?;
+        let mut with_voter_records =
+            with_roles(&ids, index, (members, members), named, Some(author)).ok()?;
         if self.flags.is_tentative && members.author().is_none() {
-            seated.history = members
+            with_voter_records.history = members
                 .history
                 .with_random_half(facts.random ^ self.own.incarnation.0);
         }
         assert!(
-            seated.history.has_same_list(members.history),
+            with_voter_records.history.has_same_list(members.history),
             "{:x} became {:x}",
             members.history,
-            seated.history
+            with_voter_records.history
         );
         assert_eq!(
-            ids_of(&seated).voters,
+            ids_of(&with_voter_records).voters,
             ids.voters,
             "the entry changes the voters"
         );
-        Some(seated)
+        Some(with_voter_records)
     }
 
     /// Confirms the addresses in the `next` members that were announced, or are confirmed already.
