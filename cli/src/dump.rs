@@ -9,9 +9,9 @@ use storage::inspect::{Dumped, dump};
 use storage::record::Record;
 
 use crate::out::{Output, hex};
-use crate::{CliError, DumpArgs, Payload, Verdict, target};
+use crate::{CliError, Condition, DumpArgs, Payload, target};
 
-pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Verdict, CliError> {
+pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Condition, CliError> {
     let dirs = target::groups(&args.common.dir)?;
     let indexes = args.from..=args.to.unwrap_or(u64::MAX);
     if indexes.is_empty() {
@@ -21,7 +21,7 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Verdict, CliError
             indexes.end()
         )));
     }
-    let mut verdict = Verdict::Sound;
+    let mut condition = Condition::Sound;
     let journal = target::journal(&args.common.dir, &dirs)?;
     for dir in &dirs {
         if dirs.len() > 1 && !args.common.json {
@@ -29,7 +29,7 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Verdict, CliError
         }
         let (replayed, refusal) = journal.replayed(dir);
         if let Some(error) = refusal {
-            verdict = Verdict::Damaged;
+            condition = Condition::Damaged;
             let (file, detail) = ("journal".into(), error.to_string());
             let damage = Dumped::Damage(Damage {
                 file,
@@ -42,7 +42,7 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Verdict, CliError
         let mut failed = None;
         dump(&replayed, indexes.clone(), &mut |dumped| {
             if matches!(dumped, Dumped::Damage(_)) {
-                verdict = Verdict::Damaged;
+                condition = Condition::Damaged;
             }
             match out.line(line_of(dir, &dumped, args)) {
                 Ok(()) => ControlFlow::Continue(()),
@@ -56,7 +56,7 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Verdict, CliError
             return Err(failed);
         }
     }
-    Ok(verdict)
+    Ok(condition)
 }
 
 fn line_of(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> String {

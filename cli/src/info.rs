@@ -7,20 +7,20 @@ use storage::inspect::{
 use storage::{DataLoss, Decision, IdentityFile, MachineFormat};
 
 use crate::out::{self, Output};
-use crate::{CliError, CommonArgs, Verdict, target, verify};
+use crate::{CliError, CommonArgs, Condition, target, verify};
 
-pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliError> {
+pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Condition, CliError> {
     let mut all = Vec::new();
     let groups = target::groups(&args.dir)?;
     let host = target::host(&args.dir, &groups)?;
-    let mut verdict = target::host_verdict(host.as_ref());
+    let mut condition = target::host_condition(host.as_ref());
     if let Some(host) = host.as_ref().filter(|_| !args.json) {
         host_text(host, out)?;
     }
     let journal = target::journal(&args.dir, &groups)?;
     for dir in groups {
         let inspection = inspect_with(&dir, &journal)?;
-        verdict = verdict.and(verify::verdict(&inspection));
+        condition = condition.and(verify::condition(&inspection));
         if args.json {
             all.push(as_json(&inspection));
         } else {
@@ -35,7 +35,7 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliErr
         let host = host.as_ref().map(target::host_json);
         out.json(&json!({ "host": host, "directories": all }))?;
     }
-    Ok(verdict)
+    Ok(condition)
 }
 
 fn host_text(host: &HostInspection, out: &mut Output) -> Result<(), CliError> {

@@ -214,27 +214,27 @@ struct RepairKind {
     unsafe_skip_command: Option<u64>,
 }
 
-/// The result of a check.
+/// The condition of a directory or a file, as a check has found it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Condition {
     Sound,
     Damaged,
 }
 
-impl Verdict {
-    fn and(self, other: Verdict) -> Verdict {
+impl Condition {
+    fn and(self, other: Condition) -> Condition {
         match (self, other) {
-            (Verdict::Sound, Verdict::Sound) => Verdict::Sound,
-            _ => Verdict::Damaged,
+            (Condition::Sound, Condition::Sound) => Condition::Sound,
+            _ => Condition::Damaged,
         }
     }
 }
 
-impl From<Verdict> for ExitCode {
-    fn from(verdict: Verdict) -> Self {
-        match verdict {
-            Verdict::Sound => ExitCode::SUCCESS,
-            Verdict::Damaged => ExitCode::from(1),
+impl From<Condition> for ExitCode {
+    fn from(condition: Condition) -> Self {
+        match condition {
+            Condition::Sound => ExitCode::SUCCESS,
+            Condition::Damaged => ExitCode::from(1),
         }
     }
 }
@@ -272,7 +272,7 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command, out: &mut Output) -> Result<ExitCode, CliError> {
-    let verdict = match command {
+    let condition = match command {
         Command::Admin(args) => return admin::run(&args, out),
         Command::Backup(args) => return backup::back_up(&args, out),
         Command::Restore(args) => return backup::restore(&args, out),
@@ -285,7 +285,7 @@ fn run(command: Command, out: &mut Output) -> Result<ExitCode, CliError> {
         Command::Snapshot(SnapshotCommand::Verify(args)) => snapshot::run(&args, false, out),
         Command::Repair(args) => repair::run(&args, out),
     };
-    verdict.map(ExitCode::from)
+    condition.map(ExitCode::from)
 }
 
 #[cfg(test)]

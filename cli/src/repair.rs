@@ -16,12 +16,12 @@ use storage::medium::{Dir, LockError};
 use storage::{Decision, Disk, FlushBackend, IdentityFile, Log, Options, Recovered, SkipCommand};
 
 use crate::out::{self, Output};
-use crate::{CliError, RepairArgs, RepairKind, Verdict, target};
+use crate::{CliError, Condition, RepairArgs, RepairKind, target};
 
 /// Bytes of a command that are shown before it is skipped.
 const SHOWN_BYTES: usize = 64;
 
-pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliError> {
+pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Condition, CliError> {
     let dirs = target::groups(&args.common.dir)?;
     let [dir] = dirs.as_slice() else {
         let names: Vec<_> = dirs.iter().map(|dir| dir.display().to_string()).collect();
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Verdict, CliErr
     }
     report(dir, &plan, args, out)?;
     match (&plan, args.is_confirmed()) {
-        (RepairPlan::Nothing { .. }, _) | (_, true) => Ok(Verdict::Sound),
+        (RepairPlan::Nothing { .. }, _) | (_, true) => Ok(Condition::Sound),
         _ => Err(CliError::Message(
             "nothing was changed; run the command again with --yes to apply this".to_owned(),
         )),

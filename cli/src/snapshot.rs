@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use storage::inspect::{self, SnapshotReport};
 
 use crate::out::{self, Output};
-use crate::{CliError, CommonArgs, Verdict, backup, target};
+use crate::{CliError, CommonArgs, Condition, backup, target};
 
-pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Verdict, CliError> {
+pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Condition, CliError> {
     if args.dir.as_os_str() == backup::STREAM && !args.dir.exists() {
         return Err(CliError::Message(
             "`ringraft snapshot` does not read standard input. Save the backup to a file, and name that".into(),
@@ -22,7 +22,7 @@ pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Verd
     } else {
         (target::groups(&args.dir)?, None)
     };
-    let mut verdict = Verdict::Sound;
+    let mut condition = Condition::Sound;
     let mut found = Vec::new();
     for dir in dirs {
         let mut snapshots = inspect::snapshots(&dir)?;
@@ -34,7 +34,7 @@ pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Verd
             )));
         }
         if snapshots.iter().any(|snapshot| snapshot.read.is_err()) {
-            verdict = Verdict::Damaged;
+            condition = Condition::Damaged;
         }
         if args.json {
             let snapshots: Vec<_> = snapshots.iter().map(as_json).collect();
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Verd
     if args.json {
         out.json(&json!({ "directories": found }))?;
     }
-    Ok(verdict)
+    Ok(condition)
 }
 
 /// The group directory that a snapshot file belongs to, and its path there; `None` for a backup.

@@ -7,7 +7,7 @@ use storage::inspect::{HostInspection, JournalView, inspect_host};
 use storage::{HostDirectory, groups_in};
 
 use crate::out::{self, Output};
-use crate::{CliError, Verdict};
+use crate::{CliError, Condition};
 
 /// The service of the ZooKeeper server, which is also the name of all its clusters.
 pub(crate) const ZOOKEEPER: &str = "zookeeper";
@@ -83,10 +83,10 @@ pub(crate) fn host(dir: &Path, groups: &[PathBuf]) -> Result<Option<HostInspecti
     }
 }
 
-pub(crate) fn host_verdict(host: Option<&HostInspection>) -> Verdict {
+pub(crate) fn host_condition(host: Option<&HostInspection>) -> Condition {
     match host {
-        Some(host) if !host.damage.is_empty() => Verdict::Damaged,
-        _ => Verdict::Sound,
+        Some(host) if !host.damage.is_empty() => Condition::Damaged,
+        _ => Condition::Sound,
     }
 }
 

@@ -4,13 +4,13 @@ use serde_json::json;
 use storage::inspect::{Inspection, Outcome, SmallFile, inspect_with};
 
 use crate::out::{self, Output};
-use crate::{CliError, CommonArgs, Verdict, target};
+use crate::{CliError, CommonArgs, Condition, target};
 
-pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliError> {
+pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Condition, CliError> {
     let mut all = Vec::new();
     let groups = target::groups(&args.dir)?;
     let host = target::host(&args.dir, &groups)?;
-    let mut overall = target::host_verdict(host.as_ref());
+    let mut overall = target::host_condition(host.as_ref());
     if let Some(host) = host
         .as_ref()
         .filter(|host| !args.json && !host.damage.is_empty())
@@ -21,7 +21,7 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Verdict, CliErr
     let journal = target::journal(&args.dir, &groups)?;
     for dir in groups {
         let inspection = inspect_with(&dir, &journal)?;
-        overall = overall.and(verdict(&inspection));
+        overall = overall.and(condition(&inspection));
         if args.json {
             let damage = damage(&inspection);
             all.push(json!({
@@ -47,15 +47,15 @@ pub(crate) fn damage(inspection: &Inspection) -> Vec<String> {
     [inspection.damage(), inspection.lost_notes.clone()].concat()
 }
 
-pub(crate) fn verdict(inspection: &Inspection) -> Verdict {
+pub(crate) fn condition(inspection: &Inspection) -> Condition {
     if damage(inspection).is_empty() {
-        Verdict::Sound
+        Condition::Sound
     } else {
-        Verdict::Damaged
+        Condition::Damaged
     }
 }
 
-/// Prints the verdict on a directory: notes, damage, and what the next start does.
+/// Prints the condition of a directory: notes, damage, and what the next start does.
 pub(crate) fn conclusion(inspection: &Inspection, out: &mut Output) -> Result<(), CliError> {
     for line in inspection.notes() {
         out.line(format_args!("  note: {line}"))?;

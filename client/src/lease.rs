@@ -121,7 +121,7 @@ impl SessionLease {
         let mut change = None;
         poll_fn(|context| match self.poll_state(&mut change, context) {
             Err(LeaseError::Lapsed) => Poll::Pending,
-            verdict => Poll::Ready(verdict),
+            outcome => Poll::Ready(outcome),
         })
         .await
     }

@@ -134,12 +134,12 @@ impl Executor {
                 return Authorization::Allow;
             };
             effects.note(context.action);
-            let verdict = if effects.is_read {
+            let decision = if effects.is_read {
                 rules::authorize_read(context.action)
             } else {
                 rules::authorize(context.action, version)
             };
-            verdict.unwrap_or_else(|why| {
+            decision.unwrap_or_else(|why| {
                 effects.refusal.get_or_insert(why);
                 Authorization::Deny
             })

@@ -232,10 +232,10 @@ impl Server {
             let reply = match small.take() {
                 Some(command) => propose(&command)?,
                 None => {
-                    let verdict = self.try_write(quota_bytes, sql)?;
-                    match Header::split(&verdict) {
+                    let decision = self.try_write(quota_bytes, sql)?;
+                    match Header::split(&decision) {
                         Some((header, _)) => propose(&header.with_sql(sql))?,
-                        None => verdict,
+                        None => decision,
                     }
                 }
             };
@@ -251,7 +251,7 @@ impl Server {
         let query = without_session(&Header::Trial { quota_bytes }, sql);
         let patient = self.node.with_timeout(Duration::MAX);
         match Answer::decode(&patient.read(&query, Consistency::Stale)?.wait()?.bytes) {
-            Answer::Applied(verdict) => Ok(verdict.into()),
+            Answer::Applied(decision) => Ok(decision.into()),
             other => Err(format!("the trial has the answer {other:?}: not applied").into()),
         }
     }

@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, Error, RootCertStore};
 
-/// The peers' expected verdict on the certificate of a node, which both accepts and dials.
+/// The peers' expected decision on the certificate of a node, which both accepts and dials.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
     Trusted,

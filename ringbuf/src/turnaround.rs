@@ -88,8 +88,8 @@ impl Turnaround {
 mod tests {
     use super::*;
 
-    /// Begins a request every 100 µs, which ends after its time. Returns the verdict at each step.
-    fn verdicts(times_us: &[u64]) -> Vec<bool> {
+    /// Begins a request every 100 µs, which ends after its time. Returns the decision at each step.
+    fn decisions(times_us: &[u64]) -> Vec<bool> {
         let (mut turnaround, mut ended) = (Turnaround::default(), 0);
         let end_us = |request: usize| 100 * request as u64 + times_us[request];
         let step = |request: usize| {
@@ -104,22 +104,22 @@ mod tests {
 
     #[test]
     fn slow_requests_are_not_polled_for_however_close_their_steps_are() {
-        assert!(!verdicts(&[700; 500]).contains(&true));
-        assert!(!verdicts(&[50_000; 2000]).contains(&true));
+        assert!(!decisions(&[700; 500]).contains(&true));
+        assert!(!decisions(&[50_000; 2000]).contains(&true));
     }
 
     #[test]
-    fn the_verdict_follows_the_disk_in_both_directions() {
-        let verdicts = verdicts(&[[300; 300], [900; 300], [300; 300]].concat());
-        assert!(!verdicts[10..400].contains(&false));
-        assert!(!verdicts[550..600].contains(&true));
-        assert!(!verdicts[630..].contains(&false));
+    fn the_decision_follows_the_disk_in_both_directions() {
+        let decisions = decisions(&[[300; 300], [900; 300], [300; 300]].concat());
+        assert!(!decisions[10..400].contains(&false));
+        assert!(!decisions[550..600].contains(&true));
+        assert!(!decisions[630..].contains(&false));
     }
 
     #[test]
     fn nothing_is_quick_while_a_request_hangs() {
-        let verdicts = verdicts(&[[300; 100], [1_000_000; 100]].concat());
-        assert!(verdicts[100] && !verdicts[130..].contains(&true));
+        let decisions = decisions(&[[300; 100], [1_000_000; 100]].concat());
+        assert!(decisions[100] && !decisions[130..].contains(&true));
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! Answers: a verdict behind the wrapped machine's own answer.
+//! Answers: an outcome code behind the wrapped machine's own answer.
 //!
 //! ```text
-//! the wrapped machine's answer, or the fields of the verdict │ verdict: u8
+//! the wrapped machine's answer, or the fields of the outcome │ outcome: u8
 //! ```
 //!
-//! The verdict comes last because the wrapped machine owns the buffer before it.
+//! The outcome code comes last because the wrapped machine owns the buffer before it.
 
 use crate::take_u64;
 
@@ -86,7 +86,7 @@ impl<'a> Answer<'a> {
 
     /// Appends the answer to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let verdict = match *self {
+        let outcome = match *self {
             Self::Applied(answer) => {
                 out.extend_from_slice(answer);
                 APPLIED
@@ -105,7 +105,7 @@ impl<'a> Answer<'a> {
             Self::NotOwner => NOT_OWNER,
             Self::OutOfOrder => OUT_OF_ORDER,
         };
-        out.push(verdict);
+        out.push(outcome);
     }
 }
 

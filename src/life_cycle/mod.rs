@@ -52,7 +52,7 @@
 //! | `controller/voter_records.rs` | the steps of a bootstrap, and when a leader writes voter records | the consensus stage |
 //! | `admission/peers.rs` | which peers are heard, and what is stored before they count | the network stage |
 //! | `admission/frames.rs` | which frames of a peer are dropped | the network stage |
-//! | `admission/verdicts.rs` | how a node gives up the bootstrap, or excludes itself | the network stage |
+//! | `admission/decisions.rs` | how a node gives up the bootstrap, or excludes itself | the network stage |
 //! | `admission/statuses.rs` | which peers get this node's member status | the network stage |
 //! | `desired.rs` | when this node's list requests a membership change | the consensus stage |
 //! | `reconcile.rs` | which change the leader makes, for lists and for lost directories | the consensus stage |

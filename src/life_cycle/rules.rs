@@ -372,7 +372,7 @@ pub(crate) struct Meeting {
 
 /// The decision that a meeting forces on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     /// This node has no entries. It gives up the bootstrap, and waits until a leader adds it.
     Wait,
     /// This node excludes itself. Its data stay as they are.
@@ -422,7 +422,7 @@ pub(crate) enum Cause {
 ///    [`Cause`]). A written history never yields to an unwritten history. No node yields to a
 ///    cluster with another name, to the history from which it was reset, or to a history that
 ///    differs only in skipped commands.
-pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
+pub(crate) fn judge(meeting: &Meeting) -> Option<Decision> {
     let Meeting { own, other, .. } = meeting;
     if meeting.is_same_cluster && own.history.fits(other.history) {
         return meeting.is_refused.then(|| judge_refusal(meeting))?;
@@ -441,14 +441,14 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         };
         let is_listed =
             own.relation >= Relation::Listed || own.relation == Relation::Elsewhere && is_meant;
-        return (is_listed || other.relation >= Relation::Member).then_some(Verdict::Wait);
+        return (is_listed || other.relation >= Relation::Member).then_some(Decision::Wait);
     }
     if meeting.ancestry == Ancestry::Descendant
         && meeting.has_voter_record
         && meeting.is_holder
         && own.relation == Relation::VoterRecord
     {
-        return Some(Verdict::Stop(Cause::Reset));
+        return Some(Decision::Stop(Cause::Reset));
     }
     let have_other_names = !meeting.is_same_cluster && own.is_named && other.is_named;
     // Only a leader knows that its group is not established, because a follower's log may be
@@ -474,7 +474,7 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
         _ if meeting.is_only_voter && is_rival => Cause::VoterRecordTaken,
         _ => return None,
     };
-    Some(Verdict::Stop(cause))
+    Some(Decision::Stop(cause))
 }
 
 /// Decides what it means that a node with a fitting history expects another directory of this node.
@@ -486,10 +486,10 @@ pub(crate) fn judge(meeting: &Meeting) -> Option<Verdict> {
 /// - A node with voter records merely stays refused: the records keep it out of quorums. The
 ///   exception is an only voter, which needs no quorum. It excludes itself if the refusing node
 ///   leads, and has a record for it.
-fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
+fn judge_refusal(meeting: &Meeting) -> Option<Decision> {
     let Meeting { own, other, .. } = meeting;
     let is_outranked = match (own.has_entries, own.has_voter_records) {
-        (false, _) if meeting.replaces => return Some(Verdict::Wait),
+        (false, _) if meeting.replaces => return Some(Decision::Wait),
         (false, _) => own.relation != Relation::Unknown,
         // Two clusters of a release without voter records have the same history id if they have the
         // same name and node ids. A wrong address that connects them must stop neither cluster.
@@ -506,7 +506,7 @@ fn judge_refusal(meeting: &Meeting) -> Option<Verdict> {
             meeting.is_only_voter && other.leads && other.relation == Relation::VoterRecord
         }
     };
-    is_outranked.then_some(Verdict::Stop(Cause::Replaced))
+    is_outranked.then_some(Decision::Stop(Cause::Replaced))
 }
 
 #[cfg(test)]
@@ -541,7 +541,7 @@ mod tests {
         }
     }
 
-    fn verdict(own: Relation, other: Relation, change: impl Fn(&mut Meeting)) -> Option<Verdict> {
+    fn decision(own: Relation, other: Relation, change: impl Fn(&mut Meeting)) -> Option<Decision> {
         let mut meeting = meeting(own, other);
         change(&mut meeting);
         judge(&meeting)
@@ -551,28 +551,28 @@ mod tests {
     fn an_empty_node_waits_for_a_history_that_it_lists_or_that_has_it() {
         let empty = |it: &mut Meeting| it.own.has_entries = false;
         assert_eq!(
-            verdict(Relation::Listed, Relation::Unknown, empty),
-            Some(Verdict::Wait)
+            decision(Relation::Listed, Relation::Unknown, empty),
+            Some(Decision::Wait)
         );
         assert_eq!(
-            verdict(Relation::Unknown, Relation::VoterRecord, empty),
-            Some(Verdict::Wait)
+            decision(Relation::Unknown, Relation::VoterRecord, empty),
+            Some(Decision::Wait)
         );
-        assert_eq!(verdict(Relation::Unknown, Relation::Listed, empty), None);
+        assert_eq!(decision(Relation::Unknown, Relation::Listed, empty), None);
     }
 
     #[test]
     fn an_empty_node_with_a_corrected_list_ignores_the_cluster_that_still_dials_it() {
         let empty = |is_same_cluster, was_dialed| {
-            verdict(Relation::Elsewhere, Relation::Unknown, |it| {
+            decision(Relation::Elsewhere, Relation::Unknown, |it| {
                 it.own.has_entries = false;
                 (it.is_same_cluster, it.was_dialed) = (is_same_cluster, was_dialed);
             })
         };
         assert_eq!(empty(false, false), None);
         // The listed address may be another spelling of the other node's.
-        assert_eq!(empty(false, true), Some(Verdict::Wait));
-        assert_eq!(empty(true, false), Some(Verdict::Wait));
+        assert_eq!(empty(false, true), Some(Decision::Wait));
+        assert_eq!(empty(true, false), Some(Decision::Wait));
     }
 
     #[test]
@@ -596,17 +596,17 @@ mod tests {
                 Ancestry::Sibling,
             ] {
                 for is_holder in [false, true] {
-                    let found = verdict(own, other, |it| {
+                    let found = decision(own, other, |it| {
                         (it.ancestry, it.is_holder) = (ancestry, is_holder)
                     });
                     let is_order = (ancestry, is_holder, own)
                         == (Ancestry::Descendant, true, Relation::VoterRecord);
-                    assert_eq!(found, is_order.then_some(Verdict::Stop(Cause::Reset)));
+                    assert_eq!(found, is_order.then_some(Decision::Stop(Cause::Reset)));
                 }
             }
             let refused =
                 |it: &mut Meeting| (it.other.history, it.is_refused) = (it.own.history, true);
-            assert_eq!(verdict(own, other, refused), None);
+            assert_eq!(decision(own, other, refused), None);
         }
     }
 
@@ -634,12 +634,16 @@ mod tests {
         ];
         for (own, unsettle, cause) in cases {
             assert_eq!(
-                verdict(own, Relation::VoterRecord, unsettle),
-                Some(Verdict::Stop(cause))
+                decision(own, Relation::VoterRecord, unsettle),
+                Some(Decision::Stop(cause))
             );
             for change in harmless {
                 let both = |it: &mut Meeting| [unsettle, change].iter().for_each(|one| one(it));
-                assert_eq!(verdict(own, Relation::VoterRecord, both), None, "{cause:?}");
+                assert_eq!(
+                    decision(own, Relation::VoterRecord, both),
+                    None,
+                    "{cause:?}"
+                );
             }
         }
     }
@@ -648,19 +652,22 @@ mod tests {
     fn a_written_group_yields_neither_to_an_unused_node_nor_after_a_restore_to_a_leftover() {
         let unused = |it: &mut Meeting| it.other.is_written = false;
         assert_eq!(
-            verdict(Relation::OpenVoterRecord, Relation::VoterRecord, unused),
+            decision(Relation::OpenVoterRecord, Relation::VoterRecord, unused),
             None
         );
         let is_unused = |it: &mut Meeting| it.own.is_written = false;
         assert_eq!(
-            verdict(Relation::Unknown, Relation::Listed, is_unused),
+            decision(Relation::Unknown, Relation::Listed, is_unused),
             None
         );
         let is_alone = |it: &mut Meeting| it.is_only_voter = true;
-        assert_eq!(verdict(Relation::Unknown, Relation::Member, is_alone), None);
+        assert_eq!(
+            decision(Relation::Unknown, Relation::Member, is_alone),
+            None
+        );
         let leftover = |it: &mut Meeting| (it.is_restored, it.other.has_leader) = (true, false);
         assert_eq!(
-            verdict(Relation::OpenVoterRecord, Relation::VoterRecord, leftover),
+            decision(Relation::OpenVoterRecord, Relation::VoterRecord, leftover),
             None
         );
     }
@@ -668,13 +675,13 @@ mod tests {
     #[test]
     fn the_only_voter_yields_to_a_listed_sibling_but_not_to_a_follower() {
         let alone = |ancestry, own| {
-            verdict(own, Relation::VoterRecord, |it| {
+            decision(own, Relation::VoterRecord, |it| {
                 (it.is_only_voter, it.ancestry, it.other.leads) = (true, ancestry, false);
             })
         };
         assert_eq!(
             alone(Ancestry::Sibling, Relation::Listed),
-            Some(Verdict::Stop(Cause::VoterRecordTaken))
+            Some(Decision::Stop(Cause::VoterRecordTaken))
         );
         assert_eq!(alone(Ancestry::Sibling, Relation::Unknown), None);
         assert_eq!(alone(Ancestry::None, Relation::Listed), None);

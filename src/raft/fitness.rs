@@ -3,7 +3,7 @@
 //! The measure is how long work has waited for the disk and for the state machine ([`Delays`]). The
 //! caller takes a sample about twice per heartbeat, so an entry costs nothing.
 //!
-//! - A node compares its delays with a fixed limit, and the verdict is only shown ([`Unfit`]).
+//! - A node compares its delays with a fixed limit, and the diagnosis is only shown ([`Unfit`]).
 //! - A leader compares the delays of the voters with each other (`successor.rs`), and acts on the
 //!   result. So a group whose nodes are all equally slow behaves like a fast group.
 //!
@@ -178,7 +178,7 @@ pub(super) struct Fitness {
     sampled_us: Option<u64>,
     /// The commit index at the last sample; `None` before the first.
     sampled_commit: Option<u64>,
-    verdict: Option<Unfit>,
+    diagnosis: Option<Unfit>,
     report_due_us: u64,
     /// Whether the last report had a wait in progress, and whether it had any delay.
     reported: (bool, bool),
@@ -292,13 +292,13 @@ impl Core {
             (Unfit::Behind, behind_us >= limit_us),
             (Unfit::CatchingUp, !self.fitness.has_caught_up),
         ];
-        self.fitness.verdict = reasons
+        self.fitness.diagnosis = reasons
             .into_iter()
             .find_map(|(reason, is_true)| is_true.then_some(reason));
-        if self.is_quiescent() && (delays.apply_us > 0 || self.fitness.verdict.is_some()) {
+        if self.is_quiescent() && (delays.apply_us > 0 || self.fitness.diagnosis.is_some()) {
             self.wake(now_us); // Stale reads reach the state machine of a quiescent node too.
         }
-        self.fitness.verdict
+        self.fitness.diagnosis
     }
 
     fn has_working_leader(&self) -> bool {
@@ -441,10 +441,10 @@ impl Core {
         Some((leader, delays))
     }
 
-    /// Whether further samples may change the verdict, so that the node must not quiesce.
+    /// Whether further samples may change the diagnosis, so that the node must not quiesce.
     pub(super) fn needs_samples(&self) -> bool {
         let own = &self.fitness;
-        own.verdict.is_some()
+        own.diagnosis.is_some()
             || own
                 .waits
                 .as_ref()

@@ -89,8 +89,9 @@ impl Core {
         (speed > 0).then_some(!speed)
     }
 
-    /// Whether a quorum of much quicker hosts is alive, beside a peer's host. That host may have no
-    /// verdict: it is too starved, or most hosts outside of this group lag too.
+    /// Whether a quorum of much quicker hosts is alive, beside a peer's host. That host may not
+    /// have decided that it is slow: it is too starved, or most hosts outside of this group lag
+    /// too.
     pub(super) fn is_slow_alone(&self, peer: NodeId) -> bool {
         let is_alive = |id| id == self.id() || self.lag_of(id).is_some();
         let is_quick = |id| u64::from(is_alive(id) && !self.has_slow_host(id));

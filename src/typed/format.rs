@@ -18,7 +18,7 @@
 //!
 //! Only a node *seals* a command: it encodes the command with its own types, and decodes it again.
 //! Whatever bytes a caller brings, the node proposes a sealed command or a malformed one in their
-//! place. So all nodes give an entry the same verdict, unless a program has changed its types
+//! place. So all nodes give an entry the same decision, unless a program has changed its types
 //! without a new version. That program then stops, since it would otherwise lose a write.
 
 use std::error::Error as _;

@@ -35,7 +35,7 @@ const COUNTER_ARGS: [&str; 8] = [
     "2",
 ];
 
-/// A [`Cluster`] whose waits end in a verdict, and not in a panic. A signal interrupts these waits.
+/// A [`Cluster`] whose waits end in an error, and not in a panic. A signal interrupts these waits.
 #[derive(Debug)]
 pub(crate) struct WatchedCluster {
     cluster: Cluster,

@@ -41,7 +41,7 @@ use test_support::error::Error;
 use test_support::{rng, sandbox};
 
 use crate::nemesis::Nemesis;
-use crate::round::{Summary, Verdict};
+use crate::round::{Conclusion, Summary};
 use crate::world::World;
 
 /// Injects faults into a cluster of real processes and checks that it stays linearizable.
@@ -152,10 +152,10 @@ fn run(options: &Options, chosen: Vec<Box<dyn Nemesis>>) -> Result<bool, Error> 
                 continue;
             }
             let summary = summaries.entry(name).or_default();
-            let verdict = round::run(&mut world, nemesis, seed, number, turn, summary)?;
-            match verdict {
-                Verdict::Passed => println!("{name:<14} {summary}  passed"),
-                Verdict::Failed(reason) => {
+            let conclusion = round::run(&mut world, nemesis, seed, number, turn, summary)?;
+            match conclusion {
+                Conclusion::Passed => println!("{name:<14} {summary}  passed"),
+                Conclusion::Failed(reason) => {
                     failed.push(name);
                     println!("{name:<14} {summary}  {reason}");
                     println!("  replay: {}", replay_command(options, seed, name));

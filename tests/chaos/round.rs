@@ -1,4 +1,4 @@
-//! One round: workload and faults, healing, final reads, verdict.
+//! One round: workload and faults, healing, final reads, conclusion.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ pub(crate) const HEADER: &str =
     "rounds  faults      ok unknown refused  leases elections  write gap";
 
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Conclusion {
     Passed,
     /// The reason, and where the history was saved.
     Failed(String),
@@ -68,7 +68,7 @@ pub(crate) fn run(
     number: u64,
     span: Duration,
     summary: &mut Summary,
-) -> Fallible<Verdict> {
+) -> Fallible<Conclusion> {
     let setup = Setup {
         nodes: nemesis.nodes(),
         groups: nemesis.groups(),
@@ -129,7 +129,7 @@ pub(crate) fn run(
     let disturbed = errors
         .iter()
         .find(|(group, error)| is_disturbance(*group, error, &leaders));
-    let verdict = match (invalid_replies.into_iter().next(), conflict, disturbed) {
+    let conclusion = match (invalid_replies.into_iter().next(), conflict, disturbed) {
         (Some(invalid), ..) => Err(invalid),
         (_, Some(pair), _) => Err(format!(
             "two leaders in one term, as (group, term, node): {pair:?}"
@@ -141,8 +141,8 @@ pub(crate) fn run(
             .and_then(|()| leases::check(&lease_requests, setup.has_true_clocks))
             .map_err(|why| format!("not linearizable: {why}")),
     };
-    match verdict {
-        Ok(()) => Ok(Verdict::Passed),
+    match conclusion {
+        Ok(()) => Ok(Conclusion::Passed),
         Err(why) => failed(world, nemesis, &render(&all), Error::Violation(why)),
     }
 }
@@ -177,19 +177,19 @@ fn inject_until(
     }
 }
 
-/// Saves the history and logs, and turns the error into a verdict. An interruption is passed on.
+/// Saves the history and logs, and turns the error into a conclusion. An interruption is passed on.
 fn failed(
     world: &mut World,
     nemesis: &dyn Nemesis,
     history: &str,
     error: Error,
-) -> Fallible<Verdict> {
+) -> Fallible<Conclusion> {
     if let Error::Interrupted = error {
         return Err(error);
     }
     let dir = world.save_artifacts(nemesis.name(), history)?;
     world.tear_down_cluster()?;
-    Ok(Verdict::Failed(format!(
+    Ok(Conclusion::Failed(format!(
         "{error}\n  history and logs: {}",
         dir.display()
     )))

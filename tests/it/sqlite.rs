@@ -98,11 +98,11 @@ impl Single {
 
     /// The command for a write after its trial, or the refusal.
     fn try_write(&self, quota_bytes: u64, sql: &str) -> Result<Vec<u8>, String> {
-        let (query, mut verdict) = (Header::Trial { quota_bytes }.with_sql(sql), Vec::new());
-        self.database.query(&query, &mut verdict);
-        match Header::split(&verdict) {
+        let (query, mut decision) = (Header::Trial { quota_bytes }.with_sql(sql), Vec::new());
+        self.database.query(&query, &mut decision);
+        match Header::split(&decision) {
             Some((header, _)) => Ok(header.with_sql(sql)),
-            None => Err(String::from_utf8_lossy(&verdict).into()),
+            None => Err(String::from_utf8_lossy(&decision).into()),
         }
     }
 

@@ -30,7 +30,7 @@ mod rules;
 mod search;
 mod world;
 
-use life_cycle::{Ancestry, Cause, History, Known, Meeting, Relation, Side, Verdict};
+use life_cycle::{Ancestry, Cause, Decision, History, Known, Meeting, Relation, Side};
 use operator::Move;
 use rules::Rules;
 use search::{ADVICE, Model, Moves};
@@ -201,7 +201,7 @@ fn stopping_for_any_leader_with_a_voter_record_here_breaks_promise_2() {
             && other.relation == Relation::VoterRecord
             && !meeting.is_holder
             && meeting.ancestry != Ancestry::Ancestor;
-        life_cycle::judge(meeting).or(is_taken.then_some(Verdict::Stop(Cause::VoterRecordTaken)))
+        life_cycle::judge(meeting).or(is_taken.then_some(Decision::Stop(Cause::VoterRecordTaken)))
     };
     refute(
         model(3, 1, REUSE).connected(),
@@ -217,7 +217,7 @@ fn stopping_for_any_leader_with_a_voter_record_here_breaks_promise_2() {
 fn obeying_a_reset_on_a_copy_breaks_promise_2() {
     let judge = |meeting: &Meeting| {
         let is_reset = meeting.ancestry == Ancestry::Descendant && meeting.is_holder;
-        life_cycle::judge(meeting).or(is_reset.then_some(Verdict::Stop(Cause::Reset)))
+        life_cycle::judge(meeting).or(is_reset.then_some(Decision::Stop(Cause::Reset)))
     };
     let moves = Moves {
         name: "copies and resets",

@@ -1,4 +1,4 @@
-//! The steps that nodes take by themselves: contacts, verdicts, and a coarse Raft.
+//! The steps that nodes take by themselves: contacts, decisions, and a coarse Raft.
 //!
 //! Each step of a leader is a whole term, with an election by the voters that would grant their
 //! votes now. So the state has no terms, votes or roles, any timeout may fire at any moment, and a
@@ -6,7 +6,7 @@
 
 use storage::{HistoryId, RandomHalf};
 
-use crate::life_cycle::{Admission, Verdict, is_empty_voter, names_empty_voters};
+use crate::life_cycle::{Admission, Decision, is_empty_voter, names_empty_voters};
 use crate::rules::{Role, Rules, are_in_reach, dials, place};
 use crate::world::{
     Disk, Location, Log, MAX_NODES, Set, Slot, Twin, World, each, incarnation, subsets,
@@ -160,13 +160,13 @@ pub fn take(rules: &Rules, before: &World, leaders: &[Leader], step: Step) -> Wo
         Step::Meet(a, b) => {
             for (own, peer) in [(a, b), (b, a)] {
                 let node = &mut world.disks[own.0];
-                match rules.verdict(rules.meeting(before, own.0, peer.0), own.1, peer.1) {
+                match rules.decision(rules.meeting(before, own.0, peer.0), own.1, peer.1) {
                     None => {}
-                    Some(Verdict::Wait) => {
+                    Some(Decision::Wait) => {
                         (node.joined, node.log, node.met) =
                             (Some(HistoryId::NONE), Log::NONE, [None; MAX_NODES])
                     }
-                    Some(Verdict::Stop(cause)) => node.stop = Some(cause),
+                    Some(Decision::Stop(cause)) => node.stop = Some(cause),
                 }
             }
         }
@@ -214,8 +214,8 @@ fn contacts(
     let (ours, theirs) = (roles(leaders, a), roles(leaders, b));
     for &own in ours {
         for &other in theirs {
-            let verdict = rules.verdict(first, own, other);
-            if verdict.or(rules.verdict(second, other, own)).is_some() {
+            let decision = rules.decision(first, own, other);
+            if decision.or(rules.decision(second, other, own)).is_some() {
                 let is_fair = (own, other) == (ours[0], theirs[0]);
                 steps.push((Step::Meet((a, own), (b, other)), is_fair));
             }

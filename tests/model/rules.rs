@@ -4,7 +4,7 @@
 use storage::{HistoryId, Incarnation};
 
 use crate::life_cycle::{
-    self, Admission, Ancestry, Directory, History, Known, Meeting, Place, Relation, Side, Verdict,
+    self, Admission, Ancestry, Decision, Directory, History, Known, Meeting, Place, Relation, Side,
 };
 use crate::world::{
     Address, Disk, FOREIGN_LIST, Location, MAX_ANCESTORS, Slot, World, incarnation,
@@ -16,7 +16,7 @@ pub struct Rules {
     pub fits: fn(History, History) -> bool,
     pub may_follow: fn(bool, Option<HistoryId>, History) -> bool,
     pub admit: fn(&Known, &Directory) -> Admission,
-    pub judge: fn(&Meeting) -> Option<Verdict>,
+    pub judge: fn(&Meeting) -> Option<Decision>,
     pub is_empty_voter: fn(bool, bool) -> bool,
     /// A leader sends its entries to a process at another address too.
     pub replicates_elsewhere: bool,
@@ -90,7 +90,7 @@ impl Rules {
         }
     }
 
-    pub fn verdict(&self, mut meeting: Meeting, own: Role, other: Role) -> Option<Verdict> {
+    pub fn decision(&self, mut meeting: Meeting, own: Role, other: Role) -> Option<Decision> {
         for (side, role) in [(&mut meeting.own, own), (&mut meeting.other, other)] {
             side.has_leader = role != Role::Leaderless;
             side.leads = role == Role::Leader;

@@ -22,7 +22,7 @@ use storage::medium::disk::DiskLock;
 use crate::admin::{self, ClusterArgs, GROUPS};
 use crate::new_file::NewFile;
 use crate::out::{self, Output};
-use crate::{CliError, Verdict, target};
+use crate::{CliError, Condition, target};
 
 /// The file name that stands for standard output or input.
 pub(crate) const STREAM: &str = "-";
@@ -384,21 +384,21 @@ fn restore_file(file: &Path, args: &RestoreArgs, out: &mut Output) -> Result<Exi
 }
 
 /// `snapshot info` and `snapshot verify` for a backup.
-pub(crate) fn show(file: &Path, json: bool, out: &mut Output) -> Result<Verdict, CliError> {
+pub(crate) fn show(file: &Path, json: bool, out: &mut Output) -> Result<Condition, CliError> {
     match Backup::open(file) {
         Ok(backup) if json => out.json(&as_json(&backup))?,
         Ok(backup) => out.line(describe(&backup, ""))?,
         Err(error @ storage::StorageError::Io { .. }) => return Err(error.into()),
         Err(error) if json => {
             out.json(&json!({ "path": file, "sound": false, "bad": error.to_string() }))?;
-            return Ok(Verdict::Damaged);
+            return Ok(Condition::Damaged);
         }
         Err(error) => {
             out.line(format_args!("DAMAGED: {error}"))?;
-            return Ok(Verdict::Damaged);
+            return Ok(Condition::Damaged);
         }
     }
-    Ok(Verdict::Sound)
+    Ok(Condition::Sound)
 }
 
 fn describe(backup: &Backup, from: &str) -> String {

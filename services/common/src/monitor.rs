@@ -130,7 +130,7 @@ impl Monitor {
         endpoint.report_with_liveness(self.registry(), readiness, move || probed.check_alive());
     }
 
-    /// The verdict of `/healthz`.
+    /// The diagnosis of `/healthz`.
     ///
     /// # Errors
     /// The reason why the server needs a restart.

@@ -53,7 +53,7 @@ pub struct Watchdog {
     _stop: Sender<()>,
 }
 
-/// The verdict of a [`Watchdog`], for any thread. Its methods take no lock.
+/// The diagnosis of a [`Watchdog`], for any thread. Its methods take no lock.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     unfed_ticks: Arc<AtomicU32>,
@@ -80,7 +80,7 @@ impl Watchdog {
         self.liveness.unfed_ticks.store(0, Relaxed);
     }
 
-    /// The verdict.
+    /// The diagnosis.
     pub fn liveness(&self) -> &Liveness {
         &self.liveness
     }

@@ -32,7 +32,7 @@ const OUT_OF_MEMORY: u8 = 17;
 pub const NO_SUCH_KEY: u8 = 18;
 pub const TOO_MANY_SCRIPTS: u8 = 19;
 pub const VERBATIM: u8 = 20;
-/// The verdict on a step that follows a conflict of its client. That of a conflict is [`ABORTED`].
+/// The decision on a step that follows a conflict of its client. That of a conflict is [`ABORTED`].
 pub const SKIPPED: u8 = 21;
 
 /// A reply of the state machine.

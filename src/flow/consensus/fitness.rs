@@ -1,5 +1,5 @@
 //! Takes samples of the other stages' progress for the core (`raft/fitness.rs`), and passes its
-//! verdict on: to the node's handles, to the leader, and to the log.
+//! diagnosis on: to the node's handles, to the leader, and to the log.
 //!
 //! Samples of a fit node are taken in turns that heartbeats cause anyway.
 
@@ -35,7 +35,7 @@ enum Warning {
 pub(super) struct Sampler {
     segment_wait: Arc<SegmentWait>,
     due_us: u64,
-    verdict: Option<Unfit>,
+    diagnosis: Option<Unfit>,
     /// The warning that was logged last.
     logged: Option<Warning>,
     /// The applied index, and the time of the first sample with that index.
@@ -78,7 +78,7 @@ impl Sampler {
     /// The apply stage does not tell when it has caught up, and the election timer of a node
     /// without a leader may be long or stopped.
     pub(super) fn deadline_us(&self, election_timeout_us: u64) -> u64 {
-        match self.verdict {
+        match self.diagnosis {
             Some(Unfit::CatchingUp) => self.due_us,
             Some(Unfit::NoLeader) => self.due_us + election_timeout_us,
             _ => u64::MAX,
@@ -113,7 +113,7 @@ impl Engine {
             self.sampler.applied_us = now_us;
         }
         // Only a quiescent node decides something here: it may wake.
-        let verdict = if self.core.is_quiescent() {
+        let diagnosis = if self.core.is_quiescent() {
             self.step(now_us, |core, _| core.check_fitness(now_us, sample))
         } else {
             self.core.update(|core| core.check_fitness(now_us, sample))
@@ -140,12 +140,12 @@ impl Engine {
             now_us + self.core.fitness_limit_us()
         };
         let published = &self.shared.consensus.fitness;
-        published.set(&self.writer, verdict, expires_us);
+        published.set(&self.writer, diagnosis, expires_us);
         if is_quiescent && !self.sampler.was_quiescent {
             self.publisher.expedite_peers(); // This copy stays while the group is quiescent.
         }
         self.sampler.due_us = now_us + (self.limits.heartbeat_us / 2).clamp(1, MAX_PAUSE_US);
-        self.sampler.verdict = verdict;
+        self.sampler.diagnosis = diagnosis;
         self.sampler.needs_read_index = self.core.needs_read_index();
         self.sampler.was_quiescent = is_quiescent;
         self.log_fitness(now_us, sample.is_program_stalled);

@@ -268,12 +268,13 @@ impl Engine {
             TransferEvent::Downloaded { index, term } => {
                 let is_admitted =
                     self.step(now_us, |core, _| core.admits_snapshot(now_us, index, term));
-                // The next offer of the snapshot repeats the question, if the verdict is lost.
-                self.senders.try_send_to_transfer(SnapshotRequest::Verdict {
-                    index,
-                    term,
-                    is_admitted,
-                });
+                // The next offer of the snapshot repeats the question, if the decision is lost.
+                self.senders
+                    .try_send_to_transfer(SnapshotRequest::Decision {
+                        index,
+                        term,
+                        is_admitted,
+                    });
             }
             TransferEvent::Received {
                 index,

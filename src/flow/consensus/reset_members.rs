@@ -1,6 +1,6 @@
 //! The reset of the members, by which this node leaves its group. Either the node continues alone,
 //! by order of its operator, because most members are permanently lost (`raft/lost_majority.rs`);
-//! or the node gives up bootstrapping, and waits to join (`life_cycle/admission/verdicts.rs` has
+//! or the node gives up bootstrapping, and waits to join (`life_cycle/admission/decisions.rs` has
 //! these steps).
 //!
 //! The danger: a message of a former member, received before, reaches the core after the reset, and

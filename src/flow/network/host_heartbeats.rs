@@ -15,19 +15,19 @@
 //! A host announces in the same way how long its groups *wait* for the disk or their state
 //! machines, and this thread for the CPU. The wait extends no timeout.
 //!
-//! Each host decides whether it is itself *slow*, and announces that verdict too (`raft/rank.rs`).
+//! Each host decides whether it is itself *slow*, and announces that decision too (`raft/rank.rs`).
 //! It compares the longer of its present lag and wait with the announcements of its peers. Time
-//! above the threshold counts up, and time below it counts down. The verdict begins when the count
-//! reaches [`SLOW_INTERVALS`], and ends at zero. So it ignores a brief stall, does not flap, and
-//! outlasts its cause by that time at most.
+//! above the threshold counts up, and time below it counts down. A host counts as slow from when
+//! the count reaches [`SLOW_INTERVALS`], until it is zero again. So it ignores a brief stall, does
+//! not flap, and outlasts its cause by that time at most.
 //!
 //! Everything here is a function of the inputs: there is no socket and no clock.
 //!
 //! # Timeouts while a host lags
 //!
 //! A lag below a tenth of the election timeout counts as zero, as does the lag of a host with fewer
-//! than four groups. A change of a verdict wakes only the quiescent leaders that have to hand over,
-//! and the followers of a slow host.
+//! than four groups. A change of a decision wakes only the quiescent leaders that have to hand
+//! over, and the followers of a slow host.
 //!
 //! | situation | rule |
 //! |---|---|
@@ -403,8 +403,8 @@ mod tests {
         assert_eq!(host.lags(NodeId(1)), None);
     }
 
-    /// The intervals until the verdict is `is_slow`, while this host's groups wait so long.
-    fn until_verdict(host: &mut HostHeartbeats, wait_us: u64, is_slow: bool) -> Option<u64> {
+    /// The intervals until the decision is `is_slow`, while this host's groups wait so long.
+    fn until_decision(host: &mut HostHeartbeats, wait_us: u64, is_slow: bool) -> Option<u64> {
         (1..100).find(|_| {
             let heartbeat = host.next(host.deadline_us(), || wait_us);
             heartbeat.expect("it is due").is_slow == is_slow
@@ -432,21 +432,21 @@ mod tests {
             (2, u64::MAX, &[8_000, 8_000], false),
             (1, 501, &[0, 0], true),
         ] {
-            let took = until_verdict(&mut host_beside(groups, lags_us), wait_us, true);
+            let took = until_decision(&mut host_beside(groups, lags_us), wait_us, true);
             assert_eq!(took, is_slow.then_some(20), "{wait_us} beside {lags_us:?}");
         }
     }
 
     #[test]
-    fn a_verdict_ends_four_timeouts_after_its_cause_with_or_without_peers() {
+    fn slowness_ends_four_timeouts_after_its_cause_with_or_without_peers() {
         for has_peer in [true, false] {
             let mut host = host_beside(2, &[0]);
-            assert!(until_verdict(&mut host, u64::MAX, true).is_some());
+            assert!(until_decision(&mut host, u64::MAX, true).is_some());
             assert_eq!(host.lags(NodeId(1)).expect("it is slow").slow, [NodeId(1)]);
             if !has_peer {
                 host.disconnected(NodeId(2));
             }
-            assert_eq!(until_verdict(&mut host, 0, false), Some(20));
+            assert_eq!(until_decision(&mut host, 0, false), Some(20));
         }
     }
 
@@ -467,6 +467,6 @@ mod tests {
         let mut host = host_beside(2, &[0]);
         let heartbeat = host.next(1_000_000, || 1_000_000);
         assert!(!heartbeat.expect("it is due").is_slow);
-        assert_eq!(until_verdict(&mut host, 0, true), None);
+        assert_eq!(until_decision(&mut host, 0, true), None);
     }
 }

@@ -8,15 +8,15 @@
 //! |---|---|
 //! | `peers.rs` | decides which peers are heard, and stores their incarnations |
 //! | `frames.rs` | applies these decisions to each frame |
-//! | `verdicts.rs` | decides whether this node gives up the bootstrap or excludes itself |
+//! | `decisions.rs` | decides whether this node gives up the bootstrap or excludes itself |
 //! | `statuses.rs` | sends this node's member status to the peers |
 //! | `interface.rs` | defines the types that the network stage passes in |
 
+mod decisions;
 mod frames;
 pub(crate) mod interface;
 mod peers;
 mod statuses;
-mod verdicts;
 
 use std::sync::Arc;
 
@@ -30,12 +30,12 @@ use crate::flow::links::rings::PeerEvent;
 use crate::flow::links::shared::Shared;
 use crate::flow::links::shared::refusals::Lifetime;
 use crate::flow::links::writers::NetworkWriter;
+use crate::life_cycle::admission::decisions::Outranked;
 use crate::life_cycle::admission::interface::{
     GroupEvent, Identity, StatusLink, StatusSender, Tools,
 };
 use crate::life_cycle::admission::peers::Peers;
 use crate::life_cycle::admission::statuses::{ContactState, StatusExchange};
-use crate::life_cycle::admission::verdicts::Outranked;
 use crate::life_cycle::advice;
 use crate::life_cycle::members::{Own, voter_record_of};
 use crate::life_cycle::rules::{self, Directory, History, VoterRecord};

@@ -1,10 +1,10 @@
 //! Sends this node's member status to the peers: its history, its members and its list.
 //!
 //! A member status goes to every peer that refuses this node or is refused by it, because both
-//! nodes have to decide what the refusal means (`verdicts.rs`). Any other peer gets the status only
-//! if this node can request changes, if the peer has joined the group, or if the peer is at another
-//! address. So a host with many groups sends no statuses to the other initial members when it
-//! connects.
+//! nodes have to decide what the refusal means (`decisions.rs`). Any other peer gets the status
+//! only if this node can request changes, if the peer has joined the group, or if the peer is at
+//! another address. So a host with many groups sends no statuses to the other initial members when
+//! it connects.
 //!
 //! A node of another cluster gets a *note*: a short form of the member status, in the hello of a
 //! connection.

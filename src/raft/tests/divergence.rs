@@ -267,7 +267,7 @@ fn a_leader_stops_whose_term_is_led_by_a_voter_that_it_does_not_know() {
             round,
         },
     );
-    let is_verdict = |output: &Output| {
+    let is_divergence = |output: &Output| {
         matches!(
             output,
             Output::Diverged {
@@ -276,5 +276,5 @@ fn a_leader_stops_whose_term_is_led_by_a_voter_that_it_does_not_know() {
             }
         )
     };
-    assert!(core.is_excluded() && found.iter().any(is_verdict));
+    assert!(core.is_excluded() && found.iter().any(is_divergence));
 }

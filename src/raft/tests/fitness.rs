@@ -26,7 +26,7 @@ struct Machine {
     /// The commit index of each step that is not applied yet, after its time.
     commits: VecDeque<(u64, u64)>,
     applied: u64,
-    verdict: Option<Unfit>,
+    diagnosis: Option<Unfit>,
     reports: u64,
     reads: u64,
 }
@@ -65,7 +65,7 @@ impl Group {
         };
         group.run(2);
         assert_eq!(
-            (group.leadership(), group.verdicts()),
+            (group.leadership(), group.diagnoses()),
             (Some((1, 1)), [None; 3])
         );
         group
@@ -83,8 +83,8 @@ impl Group {
         Some((id, self.cluster.node(id).core().term()))
     }
 
-    fn verdicts(&self) -> [Option<Unfit>; 3] {
-        [1, 2, 3].map(|id| self.machines[&id].verdict)
+    fn diagnoses(&self) -> [Option<Unfit>; 3] {
+        [1, 2, 3].map(|id| self.machines[&id].diagnosis)
     }
 
     fn keep_voters(&mut self, ids: &[u64]) -> Result<(), ChangeRefused> {
@@ -170,7 +170,7 @@ impl Machine {
             ..Sample::default()
         };
         cluster.call(id, |core, now_us, _| {
-            self.verdict = core.check_fitness(now_us, sample)
+            self.diagnosis = core.check_fitness(now_us, sample)
         });
         if cluster.node(id).core().needs_read_index() {
             self.reads += 1;
@@ -185,7 +185,7 @@ impl Machine {
     }
 }
 
-/// The parts that can be slow, each with the verdict when it hangs.
+/// The parts that can be slow, each with the diagnosis when it hangs.
 const PARTS: [(SetTime, Unfit); 2] = [
     (|machine, time_us| machine.flush_us = time_us, Unfit::Disk),
     (
@@ -202,27 +202,27 @@ fn a_healthy_group_reports_nothing_and_is_fit_while_quiescent() {
     group.run(30);
     assert!((1..=3).all(|id| group.cluster.node(id).core().is_quiescent()));
     assert!(group.machines.values().all(|it| it.reports == 0));
-    assert_eq!(group.verdicts(), [None; 3]);
+    assert_eq!(group.diagnoses(), [None; 3]);
 }
 
 #[test]
 fn a_hung_leader_hands_over_and_leads_again_only_once_it_works() {
-    for (set_time, verdict) in PARTS {
+    for (set_time, diagnosis) in PARTS {
         let mut group = Group::new(&[(1, 9)]);
         group.run(8); // Its trial ends.
         group.set(&[3], |it| it.apply_us = HUNG);
         group.set(&[1], |it| set_time(it, HUNG));
         group.run(6);
-        assert_eq!(group.leadership(), Some((2, 2)), "{verdict:?}");
+        assert_eq!(group.leadership(), Some((2, 2)), "{diagnosis:?}");
         group.run(50);
-        assert_eq!(group.leadership(), Some((2, 2)), "{verdict:?}");
+        assert_eq!(group.leadership(), Some((2, 2)), "{diagnosis:?}");
         assert_eq!(
-            group.verdicts(),
-            [Some(verdict), None, Some(Unfit::StateMachine)]
+            group.diagnoses(),
+            [Some(diagnosis), None, Some(Unfit::StateMachine)]
         );
         group.set(&[1], |it| set_time(it, 0));
         group.run(15);
-        assert_eq!(group.leadership(), Some((1, 3)), "{verdict:?}");
+        assert_eq!(group.leadership(), Some((1, 3)), "{diagnosis:?}");
     }
 }
 
@@ -270,9 +270,9 @@ fn equally_slow_nodes_keep_their_leader() {
                 group.run(1);
                 assert_eq!(group.leadership(), Some((1, 1)), "{timeouts}");
                 assert!(
-                    timeouts > 10 || group.verdicts() == [None; 3],
+                    timeouts > 10 || group.diagnoses() == [None; 3],
                     "{:?}",
-                    group.verdicts()
+                    group.diagnoses()
                 );
             }
         }
@@ -306,7 +306,7 @@ fn slow_disks_and_far_links_hold_back_no_transfer_and_no_removal() {
 #[test]
 fn two_hung_disks_stall_the_commits_and_move_no_leadership() {
     let (disk, commits) = (Some(Unfit::Disk), Some(Unfit::Commits));
-    for (hung, verdicts) in [
+    for (hung, diagnoses) in [
         ([2, 3], [commits, disk, disk]),
         ([1, 3], [disk, commits, disk]),
     ] {
@@ -314,12 +314,12 @@ fn two_hung_disks_stall_the_commits_and_move_no_leadership() {
         group.set(&hung, |it| it.flush_us = HUNG);
         group.run(11);
         assert_eq!(
-            (group.leadership(), group.verdicts()),
-            (Some((1, 1)), verdicts)
+            (group.leadership(), group.diagnoses()),
+            (Some((1, 1)), diagnoses)
         );
         group.set(&hung, |it| it.flush_us = 0);
         group.run(2);
-        assert_eq!(group.verdicts(), [None; 3]);
+        assert_eq!(group.diagnoses(), [None; 3]);
     }
 }
 
@@ -329,16 +329,16 @@ fn a_node_that_was_cut_off_is_fit_once_it_has_applied_the_log() {
     group.cluster.isolated.insert(3);
     group.cluster.peer_down(1, 3);
     group.run(2);
-    assert_eq!(group.verdicts(), [None, None, Some(Unfit::NoLeader)]);
+    assert_eq!(group.diagnoses(), [None, None, Some(Unfit::NoLeader)]);
     group.run(10);
-    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CutOff)]);
+    assert_eq!(group.diagnoses(), [None, None, Some(Unfit::CutOff)]);
     group.set(&[3], |it| it.apply_us = 3 * TIMEOUT_US);
     group.cluster.isolated.clear();
     group.cluster.peer_up(1, 3);
     group.run(2);
-    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
+    assert_eq!(group.diagnoses(), [None, None, Some(Unfit::CatchingUp)]);
     group.run(2);
-    assert_eq!(group.verdicts(), [None; 3]);
+    assert_eq!(group.diagnoses(), [None; 3]);
 }
 
 /// An idle group whose node 3 has just connected again, and needs a snapshot of the whole log.
@@ -369,7 +369,7 @@ fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
     group.set(&[3], |it| it.link_us = TIMEOUT_US / 4);
     group.install_snapshot();
     group.run(2);
-    assert_eq!(group.verdicts(), [None; 3]);
+    assert_eq!(group.diagnoses(), [None; 3]);
     assert_eq!([1, 2, 3].map(|id| group.machines[&id].reads), [0, 0, 1]);
 }
 
@@ -382,20 +382,20 @@ fn a_commit_index_from_before_a_snapshot_does_not_make_a_node_fit() {
     group.run(3);
     group.install_snapshot();
     group.step();
-    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
+    assert_eq!(group.diagnoses(), [None, None, Some(Unfit::CatchingUp)]);
     group.run(1);
-    assert_eq!(group.verdicts(), [None; 3]);
+    assert_eq!(group.diagnoses(), [None; 3]);
 }
 
 #[test]
 fn a_node_whose_snapshot_does_not_come_is_behind_after_a_short_absence_too() {
     let mut group = with_compacted_log(4);
-    assert_eq!(group.verdicts(), [None; 3]);
+    assert_eq!(group.diagnoses(), [None; 3]);
     group.run(12);
-    assert_eq!(group.verdicts(), [None, None, Some(Unfit::Behind)]);
+    assert_eq!(group.diagnoses(), [None, None, Some(Unfit::Behind)]);
     group.install_snapshot();
     group.step();
-    assert_eq!(group.verdicts(), [None, None, Some(Unfit::CatchingUp)]);
+    assert_eq!(group.diagnoses(), [None, None, Some(Unfit::CatchingUp)]);
 }
 
 #[test]

@@ -263,7 +263,7 @@ impl SessionLease {
     /// [`LeaseError`]: `work` was not begun, or not finished.
     pub async fn while_valid<T>(&self, work: impl Future<Output = T>) -> Result<T, LeaseError> {
         let _holder = Holder::register(&self.lease_state);
-        self.lease_state.changed.until(|| self.verdict()).await?;
+        self.lease_state.changed.until(|| self.outcome()).await?;
         let (mut work, mut lapse) = (pin!(work), pin!(self.until_lapsed()));
         poll_fn(|context| match lapse.as_mut().poll(context) {
             Poll::Ready(()) if self.has_ended() => Poll::Ready(Err(LeaseError::Ended)),
@@ -275,7 +275,7 @@ impl SessionLease {
 
     /// Decides whether work under the lease may begin. Returns `None` while the lease is not valid,
     /// but a keep-alive may still renew it.
-    fn verdict(&self) -> Option<Result<(), LeaseError>> {
+    fn outcome(&self) -> Option<Result<(), LeaseError>> {
         if self.has_ended() {
             Some(Err(LeaseError::Ended))
         } else if expiry(&self.nodes).is_none() {

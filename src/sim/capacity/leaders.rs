@@ -25,7 +25,7 @@ const SETTLES: &str = "a disturbance moves a leader a bounded number of times";
 const SLOW_HOST_YIELDS: &str = "a slow host hands its leaders over";
 const BACKS_OFF: &str = "a hand-over that has not helped is not repeated at once";
 const BEARS_LOAD: &str = "load moves no leader";
-const VERDICT_ENDS: &str = "a verdict ends with its cause";
+const SLOWNESS_ENDS: &str = "a verdict ends with its cause";
 
 /// The manual's times.
 const FAILOVER_US: u64 = 3 * ELECTION_US;
@@ -41,7 +41,7 @@ const REPEAT_TIMEOUTS: [u64; 6] = [20, 40, 80, 160, 320, 320];
 const PAUSE_FACTORS: [u64; 8] = [1, 1, 2, 4, 8, 16, 32, 32];
 pub(super) const SURELY_SLOW_US: u64 = 2 * ELECTION_US;
 pub(super) const RELIEF_US: u64 = 15 * ELECTION_US;
-pub(super) const VERDICT_END_US: u64 = 5 * ELECTION_US;
+pub(super) const SLOWNESS_END_US: u64 = 5 * ELECTION_US;
 
 /// A quarter of an election timeout, and a split vote.
 const NOTICED_US: u64 = 5 * ELECTION_US / 4;
@@ -124,7 +124,7 @@ impl Testbed<'_> {
             self.check_led_by(BACKS_OFF, &[LEADER], 0)?;
             self.check_led_by(SLOW_HOST_YIELDS, &[heir], NOTICE_US)?;
             self.set_fault(Fault::HungMachine, &[LEADER], false)?;
-            self.run_for(VERDICT_END_US)?;
+            self.run_for(SLOWNESS_END_US)?;
             let heir = Replica { host: heir, ..at };
             drop(self.node(heir).transfer_leadership(Some(NodeId(1))));
             self.check_led_by(BEST_LEADS, &[LEADER], ELECTION_US)?;
@@ -177,7 +177,7 @@ impl Testbed<'_> {
         let (is_busy, before) = (self.rng.chance(400_000), self.leader_counts());
         if was_slow {
             self.slow_state_machines(heir, 3 * ELECTION_US, 1);
-            self.run_for(3 * ELECTION_US + SURELY_SLOW_US + VERDICT_END_US)?;
+            self.run_for(3 * ELECTION_US + SURELY_SLOW_US + SLOWNESS_END_US)?;
             self.slow_state_machines(heir, 0, 1);
             self.run_for(3 * ELECTION_US)?;
         }
@@ -288,7 +288,7 @@ impl Testbed<'_> {
         self.run_for(wait_us)?; // The last slow call or flush ends.
 
         let (nodes, id) = (self.plan.nodes_of(&others), NodeId(slow as u32 + 1));
-        let has_ended = self.run_until(VERDICT_END_US, |testbed| {
+        let has_ended = self.run_until(SLOWNESS_END_US, |testbed| {
             let status = |at| testbed.process(at).node.status();
             let shuns = |at: &Replica| status(*at).peers.iter().any(|it| it.id == id && !it.fit);
             // A node whose last write has stalled is not fit for that reason.
@@ -297,7 +297,7 @@ impl Testbed<'_> {
             !status(Replica { host, group }).is_host_slow && !is_shunned
         })?;
         let facts = format!("n{id} and the leaders know of its recovery: {has_ended}");
-        self.require(VERDICT_ENDS, has_ended, facts)?;
+        self.require(SLOWNESS_ENDS, has_ended, facts)?;
         // Idle groups learn of a slow host's recovery by themselves. They need a command only if
         // the host was not slow. In the band, a host that has reported itself as slow is held to
         // that.

@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn the_result_equals_trying_every_order() {
         let mut dice = Dice(7);
-        let mut verdicts = [0, 0];
+        let mut outcomes = [0, 0];
         for _ in 0..20_000 {
             let count = dice.between(1, 5);
             let ops: Vec<Op> = dice
@@ -176,8 +176,8 @@ mod tests {
                 .collect();
             let slow = slow(&mut ops.clone(), 0);
             assert_eq!(check(&ops).is_ok(), slow, "{ops:?}: {:?}", check(&ops));
-            verdicts[usize::from(slow)] += 1;
+            outcomes[usize::from(slow)] += 1;
         }
-        assert!(verdicts.iter().all(|&count| count > 1000), "{verdicts:?}");
+        assert!(outcomes.iter().all(|&count| count > 1000), "{outcomes:?}");
     }
 }

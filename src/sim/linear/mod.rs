@@ -22,10 +22,10 @@
 //! let op = |call, ret, what| register::Op { call, ret, what };
 //! let lost = op(1, u64::MAX, register::Kind::Write(7));
 //! let read = |call, ret, value| op(call, ret, register::Kind::Read(value));
-//! let verdict = register::check(&[lost, read(2, 3, None), read(4, 5, Some(7))], 1_000);
-//! assert!(verdict.is_linearizable());
-//! let verdict = register::check(&[lost, read(2, 3, Some(7)), read(4, 5, None)], 1_000);
-//! assert!(matches!(verdict, register::Verdict::Violation { .. }));
+//! let outcome = register::check(&[lost, read(2, 3, None), read(4, 5, Some(7))], 1_000);
+//! assert!(outcome.is_linearizable());
+//! let outcome = register::check(&[lost, read(2, 3, Some(7)), read(4, 5, None)], 1_000);
+//! assert!(matches!(outcome, register::Verdict::Violation { .. }));
 //! ```
 
 pub mod counter;

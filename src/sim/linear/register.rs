@@ -48,7 +48,7 @@ pub enum Kind {
     },
 }
 
-/// The result of a search.
+/// The outcome of a search: the checker's *verdict*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// An order explains every answer.
@@ -375,12 +375,12 @@ mod tests {
     }
 
     fn good(history: &[Op]) -> bool {
-        let verdict = check(history, 1_000_000);
+        let outcome = check(history, 1_000_000);
         assert!(
-            !matches!(verdict, Verdict::GaveUp { .. }),
-            "{verdict:?}: {history:?}"
+            !matches!(outcome, Verdict::GaveUp { .. }),
+            "{outcome:?}: {history:?}"
         );
-        verdict.is_linearizable()
+        outcome.is_linearizable()
     }
 
     #[test]
@@ -528,7 +528,7 @@ mod tests {
     #[test]
     fn the_result_equals_trying_every_order() {
         let mut dice = Dice(5);
-        let mut verdicts = [0, 0];
+        let mut outcomes = [0, 0];
         for _ in 0..60_000 {
             let count = dice.between(1, 6);
             // Few values, so that values repeat and compare-and-set often succeeds.
@@ -550,8 +550,8 @@ mod tests {
                 .collect();
             let slow = slow(&mut history.clone(), None);
             assert_eq!(good(&history), slow, "{history:?}");
-            verdicts[usize::from(slow)] += 1;
+            outcomes[usize::from(slow)] += 1;
         }
-        assert!(verdicts.iter().all(|&count| count > 5000), "{verdicts:?}");
+        assert!(outcomes.iter().all(|&count| count > 5000), "{outcomes:?}");
     }
 }

@@ -167,7 +167,7 @@ fn a_lease_lapses_before_its_session_ends_and_the_next_command_opens_another() {
 
 #[test]
 fn there_is_no_lease_without_an_expiry_or_a_node_or_in_a_table_that_evicts() {
-    for (limits, verdict) in [
+    for (limits, outcome) in [
         (SessionLimits::default(), LeaseError::Disabled),
         (expiring(EXPIRY).with_sessions(2), LeaseError::Disabled),
         (expiring(EXPIRY), LeaseError::Ended),
@@ -180,7 +180,7 @@ fn there_is_no_lease_without_an_expiry_or_a_node_or_in_a_table_that_evicts() {
         let holding = cluster.spawn(holding);
         cluster.run_for(2 * EXPIRY);
         cluster.kill(NodeId(1));
-        assert_eq!(cluster.block_on(holding), Some(Err(verdict)));
+        assert_eq!(cluster.block_on(holding), Some(Err(outcome)));
     }
 }
 
@@ -299,8 +299,8 @@ fn the_lease_of_a_removed_node_ends() {
     cluster.block_on(change.expect("taken")).expect("changed");
     cluster.run_for(EXPIRY);
     let lease = session.lease(session.id());
-    let verdict = cluster.block_on(lease.while_valid(async {}));
-    assert_eq!(verdict, Err(LeaseError::Ended));
+    let outcome = cluster.block_on(lease.while_valid(async {}));
+    assert_eq!(outcome, Err(LeaseError::Ended));
 }
 
 #[test]

@@ -178,7 +178,7 @@ mod tests {
             lifetime: Duration::from_secs(1),
         });
         let (held, free) = (Found(Some(1)), Found(None));
-        // The verdicts with true clocks, and without.
+        // The outcomes with true clocks, and without.
         for (history, expected) in [
             (
                 vec![(0, Acquired(one)), (900, held), (1100, Acquired(two))],
@@ -214,8 +214,8 @@ mod tests {
                     outcome,
                 }
             }));
-            let verdicts = [true, false].map(|clocks| check(&requests, clocks).is_ok());
-            assert_eq!(verdicts, expected, "{history:?}");
+            let outcomes = [true, false].map(|clocks| check(&requests, clocks).is_ok());
+            assert_eq!(outcomes, expected, "{history:?}");
         }
     }
 }

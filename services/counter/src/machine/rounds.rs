@@ -62,7 +62,7 @@ impl Counters {
         }
     }
 
-    /// Applies a round of `node`, after decoding it completely. The reply has a verdict for each
+    /// Applies a round of `node`, after decoding it completely. The reply has a decision for each
     /// step. `None` if the entry is malformed; then nothing has changed.
     #[inline(never)]
     pub(super) fn apply_round(
@@ -80,9 +80,9 @@ impl Counters {
         let (mut conflicts, mut cost) = (Vec::new(), Cost::default());
         reply.push(answer::REPLIES);
         for (step, operations) in steps.filter_map(Step::decode) {
-            encode_part(reply, |verdict| {
+            encode_part(reply, |decision| {
                 if stopped_clients.contains(&step.client) {
-                    verdict.push(answer::SKIPPED);
+                    decision.push(answer::SKIPPED);
                 } else if let Some(failed) = self.first_conflict(operations.clone(), &mut cost) {
                     stopped_clients.insert(step.client);
                     let is_listing = matches!(failed, Operation::Listing { .. });
@@ -91,10 +91,10 @@ impl Counters {
                     } else {
                         conflicts.push((step.job, failed, operations));
                     }
-                    verdict.push(answer::ABORTED);
+                    decision.push(answer::ABORTED);
                 } else {
                     ended.extend(step.is_retry.then_some(step.job));
-                    self.apply_step(operations, verdict);
+                    self.apply_step(operations, decision);
                 }
             });
         }
@@ -154,7 +154,7 @@ impl Counters {
     }
 
     /// Applies all effects of a step whose conditions hold, or none if a limit forbids one.
-    fn apply_step(&mut self, operations: Operations<'_>, verdict: &mut Vec<u8>) {
+    fn apply_step(&mut self, operations: Operations<'_>, decision: &mut Vec<u8>) {
         let (mut loads, mut is_flushed, mut creates_key) = (BTreeMap::new(), false, false);
         for operation in operations.clone() {
             match operation {
@@ -174,10 +174,10 @@ impl Counters {
             }
         }
         if !loads.is_empty() && !self.library.has_room(&loads, is_flushed) {
-            return verdict.push(answer::TOO_MANY_SCRIPTS);
+            return decision.push(answer::TOO_MANY_SCRIPTS);
         }
         if creates_key && let Err(exceeded) = self.make_room() {
-            return write_out_of_memory(verdict, exceeded);
+            return write_out_of_memory(decision, exceeded);
         }
         for operation in operations {
             match operation {
@@ -203,7 +203,7 @@ impl Counters {
             }
         }
         self.publish_script_count();
-        verdict.push(answer::DONE);
+        decision.push(answer::DONE);
     }
 }
 

@@ -843,9 +843,9 @@ fn a_step_is_applied_only_if_its_reads_hold_and_its_client_has_no_conflict() {
         assert!(is_whole || node.apply(&entry[..cut]) == [MALFORMED]);
     }
     assert_eq!(Node::of_version(LIFETIMES).apply(&entry), [MALFORMED]);
-    let verdicts = [answer::DONE, ABORTED, answer::SKIPPED, answer::DONE];
-    let verdicts = verdicts.map(|it| [1, 0, 0, 0, it]);
-    assert_eq!(node.apply(&entry)[1..], *verdicts.as_flattened());
+    let decisions = [answer::DONE, ABORTED, answer::SKIPPED, answer::DONE];
+    let decisions = decisions.map(|it| [1, 0, 0, 0, it]);
+    assert_eq!(node.apply(&entry)[1..], *decisions.as_flattened());
     assert_eq!(node.run("mget a b c; pttl a"), "*3 3 _ _; :50");
     assert!(node.counters.claims.has_any());
 

@@ -43,12 +43,12 @@ pub fn check_scripts(
             jobs = ran.deferred;
         };
         let (_, entry) = Request::decode(&ran.entry).expect("a request");
-        let verdicts = log.apply(machine, [entry]).expect("applied").remove(0);
+        let decisions = log.apply(machine, [entry]).expect("applied").remove(0);
         // The clock of the queries goes on, and a guess may be wrong: both are conflicts.
-        let Answer::Replies(mut verdicts) = Answer::decode(&verdicts) else {
-            panic!("the entry is refused: {verdicts:?}");
+        let Answer::Replies(mut decisions) = Answer::decode(&decisions) else {
+            panic!("the entry is refused: {decisions:?}");
         };
-        let is_applied = verdicts.next().expect("a verdict") == [DONE];
+        let is_applied = decisions.next().expect("a verdict") == [DONE];
         let mut reply = Vec::new();
         write_answer(Answer::decode(&ran.stepped[0].answer), &mut reply, resp3);
         assert_eq!(skip_reply(&reply, resp3), Some(&[][..]), "{reply:?}");

@@ -37,7 +37,7 @@ pub struct Job {
     /// The same for the jobs of one connection, which take effect in their order.
     pub client: u16,
     pub is_slow: bool,
-    /// The time of the attempts that ended in conflicts, from each fetch to its verdict.
+    /// The time of the attempts that ended in conflicts, from each fetch to its decision.
     pub conflict_time: Option<Duration>,
     /// After a conflict, the job runs at a time so far ahead; see `scheduler::Worker`.
     pub lead: Duration,

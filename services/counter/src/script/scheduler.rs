@@ -309,7 +309,7 @@ impl Scheduler {
         }
     }
 
-    /// Passes on the state machine's verdict on each step.
+    /// Passes on the state machine's decision on each step.
     fn settle(
         &mut self,
         mut ran: Ran,
@@ -319,14 +319,14 @@ impl Scheduler {
         clients: &mut impl Clients,
     ) {
         self.refused = None;
-        let mut verdicts = match Answer::decode(reply) {
-            Answer::Replies(verdicts) => Some(verdicts),
+        let mut decisions = match Answer::decode(reply) {
+            Answer::Replies(decisions) => Some(decisions),
             _ => None,
         };
         let (jobs, mut conflicts) = (std::mem::take(&mut ran.stepped), Vec::new());
         for (mut job, step) in jobs.into_iter().zip(ran.steps()) {
             let (_, operations) = Step::decode(step).expect("the runner has encoded it");
-            match verdicts.as_mut().and_then(Iterator::next).unwrap_or(reply) {
+            match decisions.as_mut().and_then(Iterator::next).unwrap_or(reply) {
                 [DONE] => clients.reply(job.tag, &job.answer, operations),
                 [ABORTED] => {
                     if job.conflict_time.is_none() {

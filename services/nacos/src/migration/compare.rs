@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::client::Failure;
-use super::merge::{Item, Merge, Part, Verdict};
+use super::merge::{Decision, Item, Merge, Part};
 use super::reader::Servers;
 use super::records::{Name, Namespace, Service};
 use super::report::Report;
@@ -27,7 +27,7 @@ struct Sums {
     /// Replaces the checksums of a configuration that the source has decrypted.
     encrypted: Option<Encrypted>,
     /// The reason for a difference, if the source has the item.
-    verdict: Option<Verdict>,
+    decision: Option<Decision>,
 }
 
 /// The target's state of a configuration that cannot be copied, because the source gives it only
@@ -48,7 +48,7 @@ impl Sums {
             count,
             extra_count: 0,
             encrypted: None,
-            verdict: None,
+            decision: None,
         }
     }
 }
@@ -64,14 +64,16 @@ pub(super) async fn namespace(
     if let Some(wanted) = &namespace.listed_as {
         let mut merge = Merge::load(servers, namespace, Item::Namespace).await?;
         match merge.judge(Part::Main, wanted, namespace.entry_in(present)) {
-            Verdict::Equal => {}
-            Verdict::Keep => report.line(format_args!(
+            Decision::Equal => {}
+            Decision::Keep => report.line(format_args!(
                 "{label}: the target has changed this namespace"
             )),
-            Verdict::Copy => report.problem(format_args!(
+            Decision::Copy => report.problem(format_args!(
                 "{label}: the target lacks this namespace, or has another name or description"
             )),
-            Verdict::Conflict => report.problem(format_args!("{label}: this namespace {CONFLICT}")),
+            Decision::Conflict => {
+                report.problem(format_args!("{label}: this namespace {CONFLICT}"))
+            }
         }
     }
     let shared = || (servers.clone(), namespace.clone());
@@ -120,14 +122,14 @@ async fn configuration(
         Some(target) if target.content != source.content => Encrypted::Published,
         _ => Encrypted::Unreadable,
     });
-    let mut verdict = None;
+    let mut decision = None;
     if let Some(wanted) = source.as_ref().filter(|_| source != target) {
         let mut merge = Merge::load(servers, namespace, Item::Configuration(name)).await?;
-        verdict = Some(merge.judge(Part::Main, wanted, target.as_ref()));
+        decision = Some(merge.judge(Part::Main, wanted, target.as_ref()));
     }
     Ok(Sums {
         encrypted,
-        verdict,
+        decision,
         ..Sums::new(source.as_ref(), target.as_ref(), 1)
     })
 }
@@ -140,10 +142,10 @@ async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Resul
         .await?
         .filter(is_copied);
     let target = servers.target.service(namespace, name).await?;
-    let mut verdict = None;
+    let mut decision = None;
     if let Some(wanted) = source.as_ref().filter(|_| source != target) {
         let mut merge = Merge::load(servers, namespace, Item::Service(name)).await?;
-        verdict = Some(merge.judge_service(wanted, target.as_ref()));
+        decision = Some(merge.judge_service(wanted, target.as_ref()));
     }
     let mut target = target.filter(is_copied);
     let mut extra_count = 0;
@@ -155,7 +157,7 @@ async fn service(servers: &Servers, namespace: &Namespace, name: &Name) -> Resul
     let count = source.as_ref().map_or(0, Service::instance_count);
     Ok(Sums {
         extra_count,
-        verdict,
+        decision,
         ..Sums::new(source.as_ref(), target.as_ref(), count)
     })
 }
@@ -176,14 +178,14 @@ fn summarize(title: &str, unit: &str, all: &[(Name, Sums)], report: &mut Report<
             }
             continue;
         }
-        if sums.verdict == Some(Verdict::Keep) {
+        if sums.decision == Some(Decision::Keep) {
             report.line(format_args!(
                 "{title}: the target has changed or removed {name}"
             ));
             continue;
         }
         match (sums.source, sums.target, sums.extra_count) {
-            _ if sums.verdict == Some(Verdict::Conflict) => {
+            _ if sums.decision == Some(Decision::Conflict) => {
                 report.problem(format_args!("{title}: {name} {CONFLICT}"))
             }
             (None, Some(_), _) => report.line(format_args!("{title}: only the target has {name}")),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::Method;
 
 use super::client::{Failure, Form};
-use super::merge::{Item, Merge, Part, Verdict};
+use super::merge::{Decision, Item, Merge, Part};
 use super::reader::Servers;
 use super::records::{Name, Namespace, Service};
 use super::report::Report;
@@ -33,7 +33,7 @@ pub(super) async fn namespace(
 ) -> Result<(), String> {
     let label = namespace.label();
     match entry(servers, namespace, present).await {
-        Ok(Verdict::Keep | Verdict::Conflict) => report.line(format_args!(
+        Ok(Decision::Keep | Decision::Conflict) => report.line(format_args!(
             "{label}: skipped the name and description, which the target has changed or removed"
         )),
         Ok(_) => {}
@@ -104,13 +104,13 @@ async fn entry(
     servers: &Servers,
     namespace: &Namespace,
     present: &[Namespace],
-) -> Result<Verdict, Failure> {
+) -> Result<Decision, Failure> {
     let Some(wanted @ (name, description)) = &namespace.listed_as else {
-        return Ok(Verdict::Equal);
+        return Ok(Decision::Equal);
     };
     let present = namespace.entry_in(present);
     let mut merge = Merge::load(servers, namespace, Item::Namespace).await?;
-    let verdict = merge.judge(Part::Main, wanted, present);
+    let decision = merge.judge(Part::Main, wanted, present);
     let (method, [id_key, name_key]) = match present {
         Some(_) => (Method::PUT, ["namespace", "namespaceShowName"]),
         None => (Method::POST, ["customNamespaceId", "namespaceName"]),
@@ -120,12 +120,12 @@ async fn entry(
         (name_key, name),
         ("namespaceDesc", description),
     ];
-    if verdict == Verdict::Copy
+    if decision == Decision::Copy
         && write(servers, (method, "v1/console/namespaces"), &form, &[]).await?
     {
         merge.agree(Part::Main, wanted);
     }
-    merge.save().await.map(|()| verdict)
+    merge.save().await.map(|()| decision)
 }
 
 async fn configuration(
@@ -140,9 +140,9 @@ async fn configuration(
     let present = servers.target.configuration(namespace, name).await?;
     let mut merge = Merge::load(servers, namespace, Item::Configuration(name)).await?;
     match merge.judge(Part::Main, &wanted, present.as_ref()) {
-        Verdict::Equal => return merge.save().await.map(|()| Outcome::Unchanged),
-        Verdict::Keep | Verdict::Conflict => return Ok(Outcome::Skipped),
-        Verdict::Copy => {}
+        Decision::Equal => return merge.save().await.map(|()| Outcome::Unchanged),
+        Decision::Keep | Decision::Conflict => return Ok(Outcome::Skipped),
+        Decision::Copy => {}
     }
     // A client may publish between the read and the write.
     let md5 = present.map(|it| Content::new(it.content).md5.to_string());
@@ -186,7 +186,7 @@ async fn service(
     let settings = merge.judge_settings(&wanted, present.as_ref());
     let (outcome, method) = match present {
         Some(_) => (Outcome::Updated, Method::PUT),
-        None if settings == Verdict::Copy => (Outcome::Created, Method::POST),
+        None if settings == Decision::Copy => (Outcome::Created, Method::POST),
         None => return Ok(Outcome::Skipped),
     };
     let names = [
@@ -194,7 +194,7 @@ async fn service(
         ("groupName", &name.group),
         ("serviceName", &name.name),
     ];
-    if settings == Verdict::Copy {
+    if settings == Decision::Copy {
         write(
             servers,
             (method, "v1/ns/service"),
@@ -207,11 +207,11 @@ async fn service(
     let present = present.unwrap_or_default();
     let copied = clusters(servers, &names, &wanted, &present, &mut merge).await;
     merge.save().await?;
-    let mut verdicts = copied?;
-    verdicts.push(settings);
-    if verdicts.contains(&Verdict::Keep) || verdicts.contains(&Verdict::Conflict) {
+    let mut decisions = copied?;
+    decisions.push(settings);
+    if decisions.contains(&Decision::Keep) || decisions.contains(&Decision::Conflict) {
         Ok(Outcome::Skipped)
-    } else if verdicts.contains(&Verdict::Copy) {
+    } else if decisions.contains(&Decision::Copy) {
         Ok(outcome)
     } else {
         Ok(Outcome::Unchanged)
@@ -226,9 +226,9 @@ async fn clusters(
     wanted: &Service,
     present: &Service,
     merge: &mut Merge<'_>,
-) -> Result<Vec<Verdict>, Failure> {
+) -> Result<Vec<Decision>, Failure> {
     // One refusal, such as that of a kind of check, does not keep the instances from being copied.
-    let (mut refusal, mut verdicts) = (None, Vec::new());
+    let (mut refusal, mut decisions) = (None, Vec::new());
     let mut note = |written: Result<bool, Failure>| match written {
         Err(failure) if !failure.is_temporary() => {
             refusal.get_or_insert(failure);
@@ -240,21 +240,22 @@ async fn clusters(
         let names = [service, &[("clusterName", name)]].concat();
         let present = present.clusters.get(name);
         // First the checks, so that no instance is checked in the default way.
-        let verdict = merge.judge(
+        let decision = merge.judge(
             Part::Checks(name),
             &cluster.checks,
             present.map(|it| &it.checks),
         );
-        verdicts.push(verdict);
+        decisions.push(decision);
         let route = (Method::PUT, "v1/ns/cluster");
-        if verdict == Verdict::Copy && note(write(servers, route, &names, &cluster.checks).await)? {
+        if decision == Decision::Copy && note(write(servers, route, &names, &cluster.checks).await)?
+        {
             merge.agree(Part::Checks(name), &cluster.checks);
         }
         for (address @ (ip, port), instance) in &cluster.instances {
             let present = present.and_then(|it| it.instances.get(address));
-            let verdict = merge.judge(Part::Instance(name, address), instance, present);
-            verdicts.push(verdict);
-            if verdict != Verdict::Copy {
+            let decision = merge.judge(Part::Instance(name, address), instance, present);
+            decisions.push(decision);
+            if decision != Decision::Copy {
                 continue;
             }
             let healthy = instance.is_healthy.to_string();
@@ -279,5 +280,5 @@ async fn clusters(
             }
         }
     }
-    refusal.map_or(Ok(verdicts), Err)
+    refusal.map_or(Ok(decisions), Err)
 }

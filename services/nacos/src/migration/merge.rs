@@ -34,7 +34,7 @@ pub(super) enum Part<'a> {
 
 /// The result for a part. For an item, the last of its parts' results counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub(super) enum Decision {
     Equal,
     /// Only the target has changed or removed the part.
     Keep,
@@ -75,23 +75,27 @@ impl<'a> Merge<'a> {
         part: Part<'_>,
         source: &T,
         target: Option<&T>,
-    ) -> Verdict {
+    ) -> Decision {
         let base = self.bases.get(&hash(&part)).copied();
         let (source_sum, target_sum) = (Some(hash(source)), target.map(hash));
         if target_sum == source_sum {
             self.agree(part, source);
-            Verdict::Equal
+            Decision::Equal
         } else if target_sum == base || self.servers.overwrites {
-            Verdict::Copy
+            Decision::Copy
         } else if source_sum == base {
-            Verdict::Keep
+            Decision::Keep
         } else {
-            Verdict::Conflict
+            Decision::Conflict
         }
     }
 
     /// [`judge`](Self::judge) for the settings of a service.
-    pub(super) fn judge_settings(&mut self, source: &Service, target: Option<&Service>) -> Verdict {
+    pub(super) fn judge_settings(
+        &mut self,
+        source: &Service,
+        target: Option<&Service>,
+    ) -> Decision {
         if target.is_some() {
             // A client's registration creates a service, and chooses no settings.
             let base = self.bases.entry(hash(&Part::Main));
@@ -101,18 +105,19 @@ impl<'a> Merge<'a> {
     }
 
     /// The result for a whole service.
-    pub(super) fn judge_service(&mut self, source: &Service, target: Option<&Service>) -> Verdict {
-        let mut verdict = self.judge_settings(source, target);
+    pub(super) fn judge_service(&mut self, source: &Service, target: Option<&Service>) -> Decision {
+        let mut decision = self.judge_settings(source, target);
         for (name, cluster) in &source.clusters {
             let present = target.and_then(|it| it.clusters.get(name));
             let checks = present.map(|it| &it.checks);
-            verdict = verdict.max(self.judge(Part::Checks(name), &cluster.checks, checks));
+            decision = decision.max(self.judge(Part::Checks(name), &cluster.checks, checks));
             for (address, instance) in &cluster.instances {
                 let present = present.and_then(|it| it.instances.get(address));
-                verdict = verdict.max(self.judge(Part::Instance(name, address), instance, present));
+                decision =
+                    decision.max(self.judge(Part::Instance(name, address), instance, present));
             }
         }
-        verdict
+        decision
     }
 
     /// Notes that both servers have this part.

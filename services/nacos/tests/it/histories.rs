@@ -61,8 +61,8 @@ fn changes_have_one_order_and_no_server_shows_an_earlier_state_whatever_is_kille
         played.collect()
     });
     let operations = operations.map(|all| all.into_iter().flatten().collect());
-    let verdict = operations.and_then(|operations| judge(&game, operations));
-    assert_eq!(verdict, Ok(()));
+    let outcome = operations.and_then(|operations| judge(&game, operations));
+    assert_eq!(outcome, Ok(()));
 }
 
 fn operation(id: &str, server: usize, (begin, end): (u64, u64), what: What) -> Operation {
@@ -83,7 +83,7 @@ fn read(server: usize, begin: u64, value: &str) -> Operation {
 
 /// Puts `a` at 1, removes it at 3, and puts `b` at 5. `c` is refused, and the outcome of `d` is
 /// unknown.
-fn verdict(order: &[&str], reads: &[Operation]) -> Result<(), String> {
+fn outcome(order: &[&str], reads: &[Operation]) -> Result<(), String> {
     let mut operations = vec![
         operation("a", 0, (1, 2), What::Put),
         operation("x", 0, (3, 4), What::Remove),
@@ -103,9 +103,9 @@ fn verdict(order: &[&str], reads: &[Operation]) -> Result<(), String> {
 fn what_clients_saw_has_to_fit_to_the_order_of_the_changes() {
     let order = ["a", "x", "b"];
     let reads = [read(1, 20, "a"), read(1, 30, ""), read(0, 40, "b")];
-    assert_eq!(verdict(&order, &reads), Ok(()));
+    assert_eq!(outcome(&order, &reads), Ok(()));
     let late = ["a", "x", "b", "d"];
-    assert_eq!(verdict(&late, &[read(1, 20, ""), read(1, 30, "d")]), Ok(()));
+    assert_eq!(outcome(&late, &[read(1, 20, ""), read(1, 30, "d")]), Ok(()));
     for (order, reads, says) in [
         (&["a", "x"][..], vec![], "is lost"),
         (&["a", "b"], vec![], "a value all the time"),
@@ -119,7 +119,7 @@ fn what_clients_saw_has_to_fit_to_the_order_of_the_changes() {
         (&order, vec![read(1, 20, "c")], "nobody"),
         (&late, vec![read(1, 7, "d")], "is newer"),
     ] {
-        let error = verdict(order, &reads).expect_err(says);
+        let error = outcome(order, &reads).expect_err(says);
         assert!(error.contains(says), "{error}");
     }
 }

@@ -102,7 +102,7 @@ pub(crate) struct Connection {
     /// No request is taken until a worker has done something for the connection.
     pub(crate) awaits_worker: bool,
     /// The result of the checks before its next request, a `reconfig`.
-    pub(crate) reconfig_verdict: Option<Result<(), Code>>,
+    pub(crate) reconfig_decision: Option<Result<(), Code>>,
     /// The voters of that request that did not answer.
     pub(crate) silent_voters: Vec<NodeId>,
     pub(crate) transfer: Option<Transfer>,
@@ -182,7 +182,7 @@ impl Connection {
             checked_id_bytes: 0,
             login: Login::New,
             awaits_worker: false,
-            reconfig_verdict: None,
+            reconfig_decision: None,
             silent_voters: Vec::new(),
             transfer: None,
             active: Instant::now(),

@@ -219,8 +219,8 @@ impl Server {
                 self.clients.counters.failed_logins += u64::from(has_failed);
             }
             Outcome::Reconfig(checked) => {
-                let verdict = checked.map(|silent| connection.silent_voters = silent);
-                connection.reconfig_verdict = Some(verdict);
+                let decision = checked.map(|silent| connection.silent_voters = silent);
+                connection.reconfig_decision = Some(decision);
             }
             Outcome::Bytes | Outcome::Transferred { .. } => {
                 self.transfers.note(&outcome, &mut self.clients.counters)

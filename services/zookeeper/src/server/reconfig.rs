@@ -47,7 +47,7 @@ impl Server {
         if !connection.pending.is_empty() {
             return Taken::Later;
         }
-        if let Some(Err(code)) = connection.reconfig_verdict.take() {
+        if let Some(Err(code)) = connection.reconfig_decision.take() {
             return refuse(connection, xid, code);
         }
         let (ids, mut query) = (connection.ids.get(), Vec::new());

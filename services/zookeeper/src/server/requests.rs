@@ -198,7 +198,7 @@ impl Server {
             op::RECONFIG if self.config.servers.is_empty() => {
                 Ok(refuse(connection, number, Code::UNIMPLEMENTED))
             }
-            op::RECONFIG if connection.reconfig_verdict != Some(Ok(())) => {
+            op::RECONFIG if connection.reconfig_decision != Some(Ok(())) => {
                 Ok(self.check_reconfig(connection, at, number, body))
             }
             operation if Update::is(operation) => {
@@ -225,7 +225,7 @@ impl Server {
                 });
                 if let Taken::Yes = taken {
                     self.clients.counters.proposals.add(body.len() as u64);
-                    connection.reconfig_verdict = None;
+                    connection.reconfig_decision = None;
                     attached.updates += 1;
                     connection.phase = Phase::Up(attached);
                 }

@@ -22,12 +22,12 @@ pub(crate) fn matches(certificate: &[u8], host: &str) -> bool {
         IpAddr::V6(ip) => ip.octets().to_vec(),
     });
     let alternatives = extension.iter().flat_map(|it| &it.value.general_names);
-    let verdicts = alternatives.filter_map(|name| match name {
+    let outcomes = alternatives.filter_map(|name| match name {
         GeneralName::DNSName(pattern) => Some(octets.is_none() && fits(pattern, host)),
         GeneralName::IPAddress(ip) => Some(octets.as_deref() == Some(*ip)),
         _ => None,
     });
-    verdicts
+    outcomes
         .reduce(|one, other| one || other)
         .unwrap_or_else(|| {
             let common_name = certificate.subject().iter_common_name().last();

@@ -497,7 +497,7 @@ pub(crate) enum SnapshotRequest {
     /// The leader needs the cold entries from `first` on in memory, for sending to `peer`.
     Load { peer: NodeId, first: u64 },
     /// The answer to [`TransferEvent::Downloaded`].
-    Verdict {
+    Decision {
         index: u64,
         term: u64,
         is_admitted: bool,

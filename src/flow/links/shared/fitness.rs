@@ -12,12 +12,12 @@ const FIT: u8 = u8::MAX;
 
 #[derive(Debug)]
 pub(crate) struct PublishedFitness {
-    verdict: AtomicU8,
-    /// A consensus stage that has not renewed the verdict by this time is blocked.
+    diagnosis: AtomicU8,
+    /// A consensus stage that has not renewed the diagnosis by this time is blocked.
     expires_us: AtomicU64,
-    /// The verdict of `runtime/watchdog.rs`.
+    /// The diagnosis of `runtime/watchdog.rs`.
     is_stuck: AtomicBool,
-    /// The verdict of the embedder, which the next sample takes up.
+    /// The diagnosis of the embedder, which the next sample takes up.
     is_program_stalled: AtomicBool,
     grace_ms: u32,
 }
@@ -27,7 +27,7 @@ impl PublishedFitness {
         let limit = config.election_timeout * LIMIT_TIMEOUTS as u32;
         let grace = config.proposal_timeout.saturating_sub(limit);
         Self {
-            verdict: AtomicU8::new(Unfit::NoLeader as u8),
+            diagnosis: AtomicU8::new(Unfit::NoLeader as u8),
             expires_us: AtomicU64::new(u64::MAX),
             is_stuck: AtomicBool::new(false),
             is_program_stalled: AtomicBool::new(false),
@@ -40,9 +40,9 @@ impl PublishedFitness {
         u64::from(self.grace_ms) * 1000
     }
 
-    pub(crate) fn set(&self, _: &ConsensusWriter, verdict: Option<Unfit>, expires_us: u64) {
-        self.verdict
-            .store(verdict.map_or(FIT, |it| it as u8), Ordering::Relaxed);
+    pub(crate) fn set(&self, _: &ConsensusWriter, diagnosis: Option<Unfit>, expires_us: u64) {
+        self.diagnosis
+            .store(diagnosis.map_or(FIT, |it| it as u8), Ordering::Relaxed);
         self.expires_us.store(expires_us, Ordering::Release);
     }
 
@@ -65,7 +65,7 @@ impl PublishedFitness {
             return Some(Unfit::Unresponsive);
         }
         Unfit::ALL
-            .get(usize::from(self.verdict.load(Ordering::Relaxed)))
+            .get(usize::from(self.diagnosis.load(Ordering::Relaxed)))
             .copied()
     }
 }
@@ -83,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn every_verdict_holds_until_it_expires() {
+    fn every_diagnosis_holds_until_it_expires() {
         let published = PublishedFitness::new(&GroupConfig::new(0, Vec::new()));
-        for verdict in Unfit::ALL.iter().copied().map(Some).chain([None]) {
-            published.set(&ConsensusWriter::default(), verdict, 10);
-            assert_eq!(published.get(9), verdict);
+        for diagnosis in Unfit::ALL.iter().copied().map(Some).chain([None]) {
+            published.set(&ConsensusWriter::default(), diagnosis, 10);
+            assert_eq!(published.get(9), diagnosis);
             assert_eq!(published.get(10), Some(Unfit::Unresponsive));
         }
     }

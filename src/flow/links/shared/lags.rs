@@ -42,11 +42,11 @@ impl PublishedLags {
         let Ok(mut published) = self.lags.try_write() else {
             return false;
         };
-        let has_new_verdict = slow(known.as_ref()) != slow(lags);
+        let has_slowness_changed = slow(known.as_ref()) != slow(lags);
         *published = lags.cloned();
         drop(published);
         self.version.fetch_add(1, Ordering::Release);
-        has_new_verdict
+        has_slowness_changed
     }
 
     pub(crate) fn note_wait(&self, wait_us: u64) {

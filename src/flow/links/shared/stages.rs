@@ -126,7 +126,7 @@ impl ConsensusCells {
 
 #[derive(Debug)]
 pub(crate) struct NetworkCells {
-    /// Changes only while the log is empty (`life_cycle/admission/verdicts.rs`).
+    /// Changes only while the log is empty (`life_cycle/admission/decisions.rs`).
     cluster: AtomicU64,
     generation: AtomicU16,
     random_half: AtomicU32,

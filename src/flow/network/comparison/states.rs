@@ -156,7 +156,7 @@ mod tests {
     }
 
     /// Whether node 1 is with the majority after each of these digests.
-    fn verdicts(members: &Membership, told: &[(u32, u64)]) -> Vec<Option<bool>> {
+    fn decisions(members: &Membership, told: &[(u32, u64)]) -> Vec<Option<bool>> {
         let mut comparison = begun();
         let hear = |&(peer, value): &(u32, u64)| {
             let finding = comparison.hear(NodeId(peer), message(7, 1, value), members);
@@ -167,12 +167,12 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_the_voters_decides() {
-        let verdicts = |told| verdicts(&members(), told);
-        assert_eq!(verdicts(&[(2, 0xb), (3, 0xa)]), [None, Some(true)]);
-        assert_eq!(verdicts(&[(2, 0xb), (3, 0xb)]), [None, Some(false)]);
-        assert_eq!(verdicts(&[(2, 0xb), (3, 0xc)]), [None, None]);
+        let decisions = |told| decisions(&members(), told);
+        assert_eq!(decisions(&[(2, 0xb), (3, 0xa)]), [None, Some(true)]);
+        assert_eq!(decisions(&[(2, 0xb), (3, 0xb)]), [None, Some(false)]);
+        assert_eq!(decisions(&[(2, 0xb), (3, 0xc)]), [None, None]);
         assert_eq!(
-            verdicts(&[(2, 0xb), (4, 0xb)]),
+            decisions(&[(2, 0xb), (4, 0xb)]),
             [None, None],
             "4 is a learner"
         );
@@ -189,7 +189,7 @@ mod tests {
             Membership::new(HistoryId(7), 5, (1..=5).map(member).collect()).expect("members");
         joint.joint = true;
         let told = [(4, 0xb), (3, 0xb), (2, 0xb)];
-        assert_eq!(verdicts(&joint, &told), [None, None, Some(false)]);
+        assert_eq!(decisions(&joint, &told), [None, None, Some(false)]);
     }
 
     #[test]

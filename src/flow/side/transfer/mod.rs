@@ -200,7 +200,7 @@ impl<D: Dir> Transfer<D> {
                 SnapshotRequest::Load { peer, first } => {
                     read_ahead.request(tools, now_us, peer, first)
                 }
-                SnapshotRequest::Verdict {
+                SnapshotRequest::Decision {
                     index,
                     term,
                     is_admitted,

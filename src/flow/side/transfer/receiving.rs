@@ -43,7 +43,7 @@ struct Download<D: Dir> {
     /// The offset of the missing chunk that was last requested again.
     gap: Option<u64>,
     /// The file is complete, and the core was asked whether it admits the snapshot.
-    awaits_verdict: bool,
+    awaits_decision: bool,
     /// When to look whether the node has caught up in another way.
     check_us: u64,
 }
@@ -77,7 +77,7 @@ impl<D: Dir> Receiving<D> {
         if let Some(download) = &mut self.download {
             if download.id == id {
                 download.from = from;
-                (download.gap, download.awaits_verdict) = (None, false);
+                (download.gap, download.awaits_decision) = (None, false);
                 let offset = download.incoming.offset();
                 tools.send(from, TransferMessage::Fetch { id, offset });
                 return;
@@ -119,7 +119,7 @@ impl<D: Dir> Receiving<D> {
                     acked: offset,
                     owes_ack: false,
                     gap: None,
-                    awaits_verdict: false,
+                    awaits_decision: false,
                     check_us: now_us + tools.times.give_up_us,
                 }));
                 tools.send(from, TransferMessage::Fetch { id, offset });
@@ -211,9 +211,9 @@ impl<D: Dir> Receiving<D> {
             work += 1;
         }
         if let Some(download) = &mut self.download
-            && download.needs_verdict()
+            && download.needs_decision()
         {
-            download.awaits_verdict = true;
+            download.awaits_decision = true;
             let SnapshotId { index, term, .. } = download.id;
             tools.report(TransferEvent::Downloaded { index, term });
             work += 1;
@@ -269,7 +269,7 @@ impl<D: Dir> Receiving<D> {
 
     pub(super) fn has_work(&self, tools: &Tools<D>) -> bool {
         let download = self.download.as_ref();
-        download.is_some_and(|download| download.owes_ack || download.needs_verdict())
+        download.is_some_and(|download| download.owes_ack || download.needs_decision())
             || self
                 .complete
                 .as_ref()
@@ -298,8 +298,8 @@ impl<D: Dir> Download<D> {
         self.incoming.offset() == self.id.bytes
     }
 
-    fn needs_verdict(&self) -> bool {
-        self.is_complete() && !self.awaits_verdict
+    fn needs_decision(&self) -> bool {
+        self.is_complete() && !self.awaits_decision
     }
 
     /// Acknowledges to the sender what is written.

@@ -72,9 +72,9 @@ fn there_is_no_lease_without_an_expiry_in_a_table_that_evicts_or_for_another_ses
         let service = service(limits);
         let client = service.client();
         let session = lock(&client);
-        let verdicts = [session, session + 1].map(|id| client.lease(id).wait(DEADLINE));
+        let outcomes = [session, session + 1].map(|id| client.lease(id).wait(DEADLINE));
         assert_eq!(
-            verdicts,
+            outcomes,
             [Err(LeaseError::Disabled), Err(LeaseError::Ended)]
         );
         assert_eq!(count(client.propose(b"+")), 2);

@@ -32,7 +32,7 @@ use crate::life_cycle::admission::statuses::{Contact, ContactState};
 use crate::life_cycle::advice;
 use crate::life_cycle::members::voter_record_of;
 use crate::life_cycle::rules::{
-    self, Ancestry, Cause, Meeting, Relation, Side, Verdict, VoterRecord,
+    self, Ancestry, Cause, Decision, Meeting, Relation, Side, VoterRecord,
 };
 use crate::types::NodeId;
 use crate::wire::member_status::MemberStatus;
@@ -191,11 +191,11 @@ impl Admission {
         }
         let (cause, joins) = match rules::judge(&meeting) {
             None => return,
-            Some(Verdict::Stop(cause)) => (cause, None),
-            Some(Verdict::Wait) if is_same_cluster && ours.history.fits(theirs.history) => {
+            Some(Decision::Stop(cause)) => (cause, None),
+            Some(Decision::Wait) if is_same_cluster && ours.history.fits(theirs.history) => {
                 (Cause::Replaced, Some(cluster))
             }
-            Some(Verdict::Wait) => {
+            Some(Decision::Wait) => {
                 // An empty node without a cluster name *turns* to the peer's cluster: it adopts
                 // that cluster id. It does not turn if the cluster has this node's id at another
                 // address, because it would displace the connections of the machine there.
