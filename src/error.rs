@@ -215,7 +215,7 @@ pub enum ChangeError {
     /// The members have changed since they were read. Read them again
     /// ([`Node::members`](crate::Node::members)).
     Outdated {
-        /// [`Members::index`](crate::Members::index) of those in force.
+        /// [`Members::index`](crate::Members::index) of the effective ones.
         current: Index,
     },
     /// The list cannot be used, for this reason.
@@ -228,13 +228,13 @@ pub enum ChangeError {
         /// member without which the new voters have no majority.
         node: NodeId,
     },
-    /// A node that was to join or to vote lacks the version of the commands that is in force
+    /// A node that was to join or to vote lacks the effective version of the commands
     /// ([`StateMachine::newest_version`](crate::StateMachine::newest_version)). Upgrade its
     /// program.
     TooOld {
         /// The node.
         node: NodeId,
-        /// The version in force.
+        /// The effective version.
         version: u16,
     },
     /// No majority of the new voters answered, so the leader has rolled the change back. Nodes that
@@ -606,7 +606,7 @@ pub enum StartError {
     TooOld {
         /// The last entry in the state.
         index: Index,
-        /// The version in force there.
+        /// The effective version there.
         version: u16,
     },
     /// A group with this number was deleted on this host or by the tool, and may have replicas left
@@ -812,7 +812,7 @@ pub enum Fault {
     /// [`StateMachine::newest_version`](crate::StateMachine::newest_version). The node has applied
     /// nothing under that version. Start a program that has it, on the same directory.
     TooOld {
-        /// The entry that puts the version in force, or the last entry of a snapshot that has it.
+        /// The entry that makes the version effective, or the last entry of a snapshot that has it.
         index: Index,
         /// The version.
         version: u16,

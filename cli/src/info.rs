@@ -103,7 +103,7 @@ fn text(
         None => out.line("  identity: cannot be read")?,
     }
     if let Some(members) = inspection
-        .membership_in_force()
+        .effective_membership()
         .filter(|members| members.index > 0)
     {
         let index = members.index;
@@ -235,7 +235,7 @@ pub(crate) fn as_json(inspection: &Inspection) -> Value {
             "machine": out::machine(file.identity.machine),
             "founding": file.initial_membership.as_ref().map(out::membership),
         })),
-        "membership": inspection.membership_in_force().map(out::membership),
+        "membership": inspection.effective_membership().map(out::membership),
         "term": vote.map(|vote| vote.term),
         "voted_for": vote.and_then(|vote| vote.voted_for).map(|id| id.0),
         "peers": inspection.peers.value().map(out::members),

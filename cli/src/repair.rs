@@ -257,7 +257,7 @@ fn reset_members(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     }
     let (Some(file), Some(members)) = (
         inspection.identity.value(),
-        inspection.membership_in_force(),
+        inspection.effective_membership(),
     ) else {
         return refuse("this node has not joined a group yet");
     };

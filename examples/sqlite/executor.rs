@@ -59,7 +59,7 @@ const HAS_COMPUTED_INDEX: &str = "SELECT 1 FROM pragma_index_list(?1) AS i, \
 
 pub(crate) struct Executor {
     pub(crate) connection: Connection,
-    /// The version of the commands that is in force.
+    /// The effective version of the commands.
     pub(crate) version: u16,
     /// A hash of all replies and written rows so far. It is stored with them, so it costs no scan.
     /// Of a deletion or a table `WITHOUT ROWID`, it covers only the number of rows.

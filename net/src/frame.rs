@@ -61,7 +61,7 @@ pub enum FrameError {
     TooLarge {
         /// Size of the whole frame according to its length field.
         bytes: u64,
-        /// The limit in force: that of a hello, or `Config::max_frame_bytes`.
+        /// The effective limit: that of a hello, or `Config::max_frame_bytes`.
         limit: u64,
     },
     /// The length is too small for the header and the head.

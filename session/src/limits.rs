@@ -17,7 +17,7 @@ const UNLIMITED_SESSIONS: u32 = u32::MAX - 1;
 /// Bounds of the session table.
 ///
 /// The limits are replicated state: a group begins with those of its first leader, and a snapshot
-/// or a backup has those in force when it was taken.
+/// or a backup has those that were effective when it was taken.
 /// [`Request::SetLimits`](crate::Request::SetLimits) changes them on every node. A node sends that
 /// request itself when it is restarted with other limits than it had.
 ///

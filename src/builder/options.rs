@@ -198,7 +198,7 @@ impl<T: HasGroup> Builder<T> {
     /// Announces no later version of the commands than this one, whatever
     /// [`StateMachine::newest_version`](crate::StateMachine::newest_version) is. While any member
     /// runs with it, the group switches to no later version, so the program can be rolled back. A
-    /// version that is in force already is applied all the same. Default: no limit.
+    /// version that is already effective is applied all the same. Default: no limit.
     pub fn max_version(mut self, version: u16) -> Self {
         self.config.group.max_version = Some(version);
         self

@@ -45,7 +45,7 @@ pub enum HoldError {
     Name,
     /// The group has 50 other holds on this node.
     TooMany,
-    /// The file of the holds could not be written. After a restart, the change may be in force or
+    /// The file of the holds could not be written. After a restart, the change may be effective or
     /// not.
     Storage(StorageError),
     /// The node has stopped.

@@ -137,7 +137,7 @@ impl Inner {
             Some(node) => Membership::clone(&node.shared().report.members.get()),
             None => inspect(&directory.group_path(group))
                 .ok()?
-                .membership_in_force()?
+                .effective_membership()?
                 .clone(),
         };
         members.member(self.config.id).filter(|it| it.voter)?;

@@ -20,13 +20,13 @@ use crate::types::NodeId;
 #[derive(Debug)]
 pub(crate) struct PublishedMembers {
     /// Readers do not wait for each other, so no stage waits for a thread that reads the status.
-    latest: RwLock<InForce>,
+    latest: RwLock<EffectiveMembers>,
     /// Rises with each publication, so that a reader can detect a change without the lock.
     version: AtomicU64,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct InForce {
+pub(crate) struct EffectiveMembers {
     pub(crate) members: Arc<Membership>,
     /// The members whose new addresses are not known to be committed.
     pub(crate) moving: Box<[NodeId]>,
@@ -36,7 +36,7 @@ impl PublishedMembers {
     pub(crate) fn new(members: Arc<Membership>) -> Self {
         let moving = Box::default();
         Self {
-            latest: RwLock::new(InForce { members, moving }),
+            latest: RwLock::new(EffectiveMembers { members, moving }),
             version: AtomicU64::new(0),
         }
     }
@@ -45,12 +45,12 @@ impl PublishedMembers {
         self.read().members.clone()
     }
 
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, InForce> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, EffectiveMembers> {
         self.latest.read_stable()
     }
 
-    pub(crate) fn publish(&self, _: &ConsensusWriter, in_force: InForce) {
-        *self.latest.write() = in_force;
+    pub(crate) fn publish(&self, _: &ConsensusWriter, effective: EffectiveMembers) {
+        *self.latest.write() = effective;
         self.version.fetch_add(1, Ordering::Release);
     }
 

@@ -177,7 +177,7 @@ pub(crate) struct Known {
     /// The address of the voter record, if a leader has seen its holder announce that very one; or
     /// that of a learner without a voter record.
     pub(crate) address: Option<u32>,
-    /// The members in force give the peer a new address, and are not known to be committed. The
+    /// The effective members give the peer a new address, and are not known to be committed. The
     /// move of another member does not matter: its commit may need this peer.
     pub(crate) is_moving: bool,
 }

@@ -53,7 +53,7 @@ impl BackupOrigin {
 /// [`Builder::backup`](crate::Builder::backup), and starts with an *empty* state machine.
 ///
 /// Pass the machine inside [`Sessions`](crate::session::Sessions) if the nodes run it so. Its
-/// settings and its version in force become those of the group. A
+/// settings and its effective version become those of the group. A
 /// [`DurableState`](crate::machine::DurableState) gets a checkpoint first, as before any snapshot;
 /// its files are of no use to a node.
 ///

@@ -698,7 +698,7 @@ impl Node {
     /// ([`StateMachine::version_in_force`](crate::StateMachine::version_in_force)). A command that
     /// is proposed after the call is applied under this version or a later one. Takes no lock.
     pub fn version_in_force(&self) -> u16 {
-        self.inner.shared.apply.versions.in_force()
+        self.inner.shared.apply.versions.effective()
     }
 
     /// The present [log time](crate::Entry::time_us) by this node's estimate, in microseconds since

@@ -13,10 +13,10 @@
 //!
 //! If the new voters are silent, nothing can be committed. So a leader that hears no majority of
 //! the new voters for an election timeout takes the change back, and appends the outgoing voters
-//! again as the sole set (`testdata/change_taken_back.txt`). Then three memberships may be in force
-//! on different nodes: the outgoing voters, the joint membership, the outgoing voters again. A
-//! majority of the outgoing voters is needed in all three, so two leaders of one term remain
-//! impossible.
+//! again as the sole set (`testdata/change_taken_back.txt`). Then three memberships may be
+//! effective on different nodes: the outgoing voters, the joint membership, the outgoing voters
+//! again. A majority of the outgoing voters is needed in all three, so two leaders of one term
+//! remain impossible.
 //!
 //! An operator can ask for the same before that time ([`Core::take_back_change`]).
 //!
@@ -44,7 +44,7 @@ pub(crate) enum ChangeRefused {
     /// Another change or a transfer is in progress, or the leader does not know yet what its
     /// predecessors have committed.
     InProgress,
-    /// The membership in force is that of entry `index`, and the caller expected another
+    /// The effective membership is that of entry `index`, and the caller expected another
     /// membership.
     Unexpected {
         index: u64,

@@ -1,4 +1,4 @@
-//! The membership in force: the latest in the log, committed or not (thesis §4.1).
+//! The effective membership: the latest in the log, committed or not (thesis §4.1).
 //!
 //! An entry contains the whole membership, not a difference. A membership takes effect on this node
 //! when its entry is appended. A truncation restores the previous membership; a snapshot replaces
@@ -9,7 +9,7 @@
 //!
 //! # Nodes that may campaign
 //!
-//! A voter of the membership in force, *or of any membership since the last that is known to be
+//! A voter of the effective membership, *or of any membership since the last that is known to be
 //! committed*. A candidate counts its own vote only where it is a voter. Otherwise a group could be
 //! stuck permanently: if voter 1 of two removes itself and only its own log has that entry, voter 2
 //! cannot win against the longer log, and voter 1 would no longer try
@@ -19,7 +19,7 @@
 //!
 //! Every node of the cluster that connects for this group, member or not. A follower may have
 //! missed the entry that added its new leader, and a candidate may need the vote of a node that
-//! does not know yet that it votes. Replies count only from members of the membership in force.
+//! does not know yet that it votes. Replies count only from members of the effective membership.
 //!
 //! # The identity of a member
 //!
@@ -86,12 +86,12 @@ impl Memberships {
         self.all.last().expect("there is always a membership")
     }
 
-    /// The membership in force.
+    /// The effective membership.
     pub(super) fn current(&self) -> &Membership {
         &self.newest().1
     }
 
-    /// The entry of the membership in force; 0 for the initial membership.
+    /// The entry of the effective membership; 0 for the initial membership.
     pub(super) fn index(&self) -> u64 {
         self.newest().0
     }
@@ -105,7 +105,7 @@ impl Memberships {
         self.all.push((index, membership));
     }
 
-    /// Returns whether another membership is in force now.
+    /// Returns whether another membership is effective now.
     pub(super) fn truncate(&mut self, after: u64) -> bool {
         let before = self.all.len();
         self.all.retain(|(index, _)| *index <= after);
@@ -126,7 +126,7 @@ impl Memberships {
         self.all.shrink_to_fit();
     }
 
-    /// Whether `id` votes in a membership that may still be in force on some node.
+    /// Whether `id` votes in a membership that may still be effective on some node.
     pub(super) fn may_campaign(&self, id: NodeId) -> bool {
         self.all
             .iter()
@@ -142,7 +142,7 @@ impl Memberships {
 }
 
 impl Core {
-    /// The membership in force, and the index of its entry; 0 for the initial membership.
+    /// The effective membership, and the index of its entry; 0 for the initial membership.
     pub(crate) fn membership(&self) -> (u64, &Membership) {
         (self.memberships.index(), self.memberships.current())
     }
@@ -157,7 +157,7 @@ impl Core {
         self.memberships.removed_by > self.commit()
     }
 
-    /// Whether this node votes in the membership in force.
+    /// Whether this node votes in the effective membership.
     pub(crate) fn votes(&self) -> bool {
         self.is_voter(self.id())
     }
@@ -169,7 +169,8 @@ impl Core {
         }
     }
 
-    /// Another membership is in force: adapts the peers, the role, the lease and the waiting reads.
+    /// Another membership has taken effect: adapts the peers, the role, the lease and the waiting
+    /// reads.
     pub(super) fn on_membership(&mut self) {
         self.record(Step::FollowMembers);
         let (own, now_us, next) = (self.id(), self.now_us, self.log.last() + 1);

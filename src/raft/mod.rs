@@ -20,7 +20,7 @@
 //! | `output.rs` | what the core asks its caller to do | |
 //! | `mod.rs` | the entry points, the state, the dispatch of messages | |
 //! | `quorum.rs` | majorities, also of two sets of voters; learners | 4.2.1, 4.3 |
-//! | `membership.rs` | **which membership is in force**, who may campaign, who is heard | 4.1, 4.2.2 |
+//! | `membership.rs` | **which membership is effective**, who may campaign, who is heard | 4.1, 4.2.2 |
 //! | `log.rs` | the terms of the log's entries | 3.5 |
 //! | `writes.rs` | what must be durable before a message is sent | 3.8 |
 //! | `role.rs` | term, vote and role, and their changes | 3.3 |

@@ -21,7 +21,7 @@ pub(crate) enum Step {
     Replicate,
     /// A leader appends an entry with these members.
     ChangeMembers(Membership),
-    /// Other members are in force.
+    /// Other members have taken effect.
     FollowMembers,
     /// A leader commits.
     Commit,

@@ -46,7 +46,7 @@ impl SimGroup {
         }
     }
 
-    /// Whether every list of voters that may be in force now, or soon, has a majority for which
+    /// Whether every list of voters that may be effective now, or soon, has a majority for which
     /// `counts` holds. `with`: only the lists that contain this node.
     pub(crate) fn all_quorums(
         &self,
@@ -65,7 +65,7 @@ impl SimGroup {
             && sent.all(has_majority)
     }
 
-    /// The voters in lists that the operator has sent, and that may still come into force.
+    /// The voters in lists that the operator has sent, and that may still take effect.
     fn sent_voters(&self) -> impl Iterator<Item = &[NodeId]> {
         let (index, _) = self.raft.members.committed(&self.raft.leadership);
         let sent = self.operator.iter().flat_map(|operator| &operator.sent);

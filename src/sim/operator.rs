@@ -183,7 +183,7 @@ pub(crate) struct Operator {
     pub(crate) edit: Option<Edit>,
     pub(crate) request: Option<Request>,
     /// Voters of lists that were sent, each with the index of the members that it was to replace.
-    /// The list may come into force as long as these are the members, also if the operator has no
+    /// The list may take effect as long as these are the members, also if the operator has no
     /// answer any more.
     pub(crate) sent: Vec<(Index, Vec<NodeId>)>,
     /// While a majority is lost.

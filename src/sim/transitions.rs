@@ -17,8 +17,8 @@
 //! | the same, from a node to itself | its own disk as a voter: sent when the vote or the entries are written, received when they are durable |
 //! | `MsgSnap` | a snapshot: sent when the leader finds that a peer needs one, received when all of it is there. `entries` is its last index; the one that arrives may be newer. Its bytes are not traced |
 //! | `Ready` | other stages have taken everything that the core decided. Appends leave before the leader's own flush, so a crash can lose entries that an earlier `Ready` covers |
-//! | `ChangeConf` | the leader appends other members. `changes` compares voters and learners with those in force; the final step of a joint change has none, and taking it back has the opposite ones |
-//! | `ApplyConfChange` | other members are in force on the node. This is so as soon as their entry is in its log (thesis §4.1), not when it is applied as in etcd |
+//! | `ChangeConf` | the leader appends other members. `changes` compares voters and learners with the effective ones; the final step of a joint change has none, and taking it back has the opposite ones |
+//! | `ApplyConfChange` | other members have taken effect on the node. This is so as soon as their entry is in its log (thesis §4.1), not when it is applied as in etcd |
 //!
 //! `docs/testing.md` says how to check a trace against the specification.
 

@@ -22,7 +22,7 @@ pub(crate) struct Span {
     pub(crate) after: Index,
     pub(crate) last: Index,
     pub(crate) stamp: EntryStamp,
-    pub(crate) version_in_force: u16,
+    pub(crate) effective_version: u16,
 }
 
 /// A decoded record.
@@ -40,7 +40,7 @@ impl Span {
         out.clear();
         out.extend([0; 4]);
         out.extend(VERSION.to_le_bytes());
-        out.extend(self.version_in_force.to_le_bytes());
+        out.extend(self.effective_version.to_le_bytes());
         let numbers = [self.after, self.last, self.stamp.term, self.stamp.time_us];
         out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         put_part(out, |out| timers.take_changes(out));
@@ -117,7 +117,7 @@ impl<'a> Changes<'a> {
     }
 
     fn decode_fields(mut bytes: &'a [u8]) -> Option<Self> {
-        let version_in_force = u16::from_le_bytes(take(&mut bytes)?);
+        let effective_version = u16::from_le_bytes(take(&mut bytes)?);
         let mut number = || take(&mut bytes).map(u64::from_le_bytes);
         let (after, last, term, time_us) = (number()?, number()?, number()?, number()?);
         let stamp = EntryStamp { term, time_us };
@@ -126,7 +126,7 @@ impl<'a> Changes<'a> {
                 after,
                 last,
                 stamp,
-                version_in_force,
+                effective_version,
             },
             timers: take_part(&mut bytes)?,
             notes: Notes(take_part(&mut bytes)?),
@@ -140,13 +140,13 @@ mod tests {
     use super::*;
 
     fn record(after: Index, last: Index, timers: &mut Timers) -> Vec<u8> {
-        let (term, time_us, version_in_force, mut out) = (2, 3, 0x504, Vec::new());
+        let (term, time_us, effective_version, mut out) = (2, 3, 0x504, Vec::new());
         let stamp = EntryStamp { term, time_us };
         Span {
             after,
             last,
             stamp,
-            version_in_force,
+            effective_version,
         }
         .encode(timers, Notes(b"notes"), &mut out);
         out

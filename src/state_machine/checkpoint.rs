@@ -125,7 +125,7 @@ pub type CheckpointFlush = Box<dyn FnOnce() -> io::Result<()> + Send>;
 pub struct Checkpoint {
     pub(crate) index: Index,
     pub(crate) stamp: EntryStamp,
-    pub(crate) version_in_force: u16,
+    pub(crate) effective_version: u16,
     timers: Vec<u8>,
     pub(crate) sessions: Vec<u8>,
 }
@@ -144,13 +144,13 @@ impl Checkpoint {
     pub(crate) fn new(
         index: Index,
         stamp: EntryStamp,
-        version_in_force: u16,
+        effective_version: u16,
         timers: &Timers,
     ) -> Self {
         Self {
             index,
             stamp,
-            version_in_force,
+            effective_version,
             timers: timers.encode(),
             sessions: Vec::new(),
         }
@@ -169,7 +169,7 @@ impl Checkpoint {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = vec![0; 4];
         out.extend(VERSION.to_le_bytes());
-        out.extend(self.version_in_force.to_le_bytes());
+        out.extend(self.effective_version.to_le_bytes());
         let numbers = [self.index, self.stamp.term, self.stamp.time_us];
         out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         out.extend_from_slice(&self.timers);
@@ -201,7 +201,7 @@ impl Checkpoint {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (version_in_force, bytes) = bytes.split_first_chunk()?;
+        let (effective_version, bytes) = bytes.split_first_chunk()?;
         let (numbers, _) = bytes.as_chunks();
         let [index, term, time_us, timer_count] = numbers.first_chunk()?.map(u64::from_le_bytes);
         let timers_len = usize::try_from(timer_count.checked_mul(16)?.checked_add(8)?).ok()?;
@@ -209,7 +209,7 @@ impl Checkpoint {
         Some(Self {
             index,
             stamp: EntryStamp { term, time_us },
-            version_in_force: u16::from_le_bytes(*version_in_force),
+            effective_version: u16::from_le_bytes(*effective_version),
             timers: timers.into(),
             sessions: sessions.into(),
         })
@@ -237,7 +237,7 @@ mod tests {
             Checkpoint::from_bytes(&damaged).expect_err("damaged");
             Checkpoint::from_bytes(&bytes[..at]).expect_err("cut off");
         }
-        checkpoint.version_in_force = 0x302;
+        checkpoint.effective_version = 0x302;
         let bytes = checkpoint.to_bytes();
         assert_eq!(bytes[4..8], [1, 0, 2, 3]);
         assert_eq!(Checkpoint::from_bytes(&bytes).expect("intact"), checkpoint);

@@ -205,10 +205,10 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// The configuration of this node that decides the results of commands, such as a limit: one
-    /// command for each setting, which puts it in force. The node takes care that all nodes apply
+    /// command for each setting, which makes it effective. The node takes care that all nodes apply
     /// the same ones at the same index:
     ///
-    /// | what happens | which settings are in force |
+    /// | what happens | which settings are effective |
     /// |---|---|
     /// | a group is bootstrapped | those of its first leader: every node gets them in [`apply`](StateMachine::apply), all with index 1 |
     /// | a node joins, or becomes the leader; a backup is restored | the same as before, whatever the node is configured with |
@@ -292,42 +292,42 @@ pub trait StateMachine: Send + 'static {
     /// another effect of a command.
     ///
     /// Each node announces it. When all members, learners too, are connected to the leader and have
-    /// announced more than is in force, the leader appends the lowest of their versions. At that
-    /// entry each node calls [`upgrade`](StateMachine::upgrade). A node whose code lacks the
-    /// version stops before the entry, or a later snapshot, with
+    /// announced more than the effective version, the leader appends the lowest of their versions.
+    /// At that entry each node calls [`upgrade`](StateMachine::upgrade). A node whose code lacks
+    /// the version stops before the entry, or a later snapshot, with
     /// [`Fault::TooOld`](crate::error::Fault::TooOld).
     ///
     /// Until then new code has to act exactly like old code: the same effects, replies, outputs and
-    /// snapshots. So `apply` refuses a command above the version *in force*, although it knows the
+    /// snapshots. So `apply` refuses a command above the *effective* version, although it knows the
     /// command. Called when the group opens. Default: 0.
     ///
     /// The switch does not wait for a member that has never run. A learner that has been down since
     /// before the leader joined may be mistaken for one. The leader refuses to add a connected node
-    /// that lacks the version in force; one that is not connected stops as a learner.
+    /// that lacks the effective version; one that is not connected stops as a learner.
     ///
     /// A state on disk that saves no changes may be given entries that it already contains. It
     /// stores the index of each `upgrade`, and repeats an entry's replies, timers and outputs under
-    /// the version that was in force at its index. If it contains the switch but has no later
+    /// the version that was effective at its index. If it contains the switch but has no later
     /// checkpoint, only `version_in_force` tells the node that a program is too old.
     #[doc(alias = "rolling_upgrade")]
     fn newest_version(&self) -> u16 {
         0
     }
 
-    /// The version of the commands that is in force. It is part of the state: an empty state has 0
-    /// in every release, only [`upgrade`](StateMachine::upgrade) raises it, and snapshots and a
-    /// state on disk keep it. Default: 0.
+    /// The effective version of the commands: the one *in force*. It is part of the state: an empty
+    /// state has 0 in every release, only [`upgrade`](StateMachine::upgrade) raises it, and
+    /// snapshots and a state on disk keep it. Default: 0.
     fn version_in_force(&self) -> u16 {
         0
     }
 
-    /// Puts version `to` of the commands in force, at entry `at` on every node. `to` is the next
+    /// Makes version `to` of the commands effective, at entry `at` on every node. `to` is the next
     /// one after [`version_in_force`](StateMachine::version_in_force). It may convert the state, as
     /// deterministically as `apply`. One entry may cause several calls, so a state on disk does not
     /// store `at` as its last applied entry.
     ///
     /// # Errors
-    /// Stops the node, as does returning with another version in force than `to`.
+    /// Stops the node, as does returning with another effective version than `to`.
     fn upgrade(&mut self, to: u16, at: Index) -> io::Result<()> {
         let _ = (to, at);
         Ok(())
@@ -339,7 +339,7 @@ pub trait StateMachine: Send + 'static {
         Kind::Plain
     }
 
-    /// Of `Sessions`: the cell with the expiry in force.
+    /// Of `Sessions`: the cell with the effective expiry.
     #[doc(hidden)]
     fn session_expiry(&self) -> Option<Arc<SessionExpiry>> {
         None

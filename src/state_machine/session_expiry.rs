@@ -1,4 +1,4 @@
-//! The expiry of sessions that is in force. The session table writes it, and any thread reads it.
+//! The expiry of sessions that is effective. The session table writes it, and any thread reads it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

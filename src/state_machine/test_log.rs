@@ -68,7 +68,7 @@ impl Default for TestLog {
 
 impl TestLog {
     /// An empty log for an empty state machine, which it starts as a new group does: it opens the
-    /// state, and puts the [newest version](StateMachine::newest_version) in force.
+    /// state, and makes the [newest version](StateMachine::newest_version) effective.
     ///
     /// The log calls [`save_changes`](crate::machine::DurableState::save_changes) after each batch,
     /// so a database commits where it [ends a batch](Batch::end_here).
@@ -122,7 +122,7 @@ impl TestLog {
             after: std::mem::replace(saved, last),
             last,
             stamp: EntryStamp { term, time_us },
-            version_in_force: machine.version_in_force(),
+            effective_version: machine.version_in_force(),
         };
         let mut changes = Vec::new();
         span.encode(&mut self.timers, Notes(&[]), &mut changes);

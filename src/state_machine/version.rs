@@ -6,17 +6,17 @@ use std::io;
 use crate::state_machine::StateMachine;
 use crate::types::Index;
 
-/// Raises the version in force step by step. Does nothing if it is `to` already, or higher.
+/// Raises the effective version step by step. Does nothing if it is `to` already, or higher.
 pub(crate) fn upgrade(machine: &mut dyn StateMachine, to: u16, at: Index) -> io::Result<()> {
     for before in machine.version_in_force()..to {
         machine.upgrade(before + 1, at)?;
-        check_in_force(machine, before + 1)?;
+        check_effective_version(machine, before + 1)?;
     }
     Ok(())
 }
 
 /// Refuses a state that would apply the next commands under another version than its peers.
-pub(crate) fn check_in_force(machine: &dyn StateMachine, expected: u16) -> io::Result<()> {
+pub(crate) fn check_effective_version(machine: &dyn StateMachine, expected: u16) -> io::Result<()> {
     let found = machine.version_in_force();
     if found == expected {
         return Ok(());

@@ -44,11 +44,11 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
 
     /// A session that the group has not heard of for this long ends, and its locks with it. Its
     /// [lease](super::Replica::lease) lasts for two thirds of that. Leave time for an election.
-    /// A shorter one comes into force [in steps](crate::session::SessionLimits::expire_after).
+    /// A shorter one takes effect [in steps](crate::session::SessionLimits::expire_after).
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// The newest version of the commands that this code applies. Raise it by one for a release
-    /// with a new command, a new field or another effect. It comes into force when all members
+    /// with a new command, a new field or another effect. It takes effect when all members
     /// have it: see [`StateMachine::newest_version`](crate::StateMachine::newest_version).
     const VERSION: u16 = 0;
 
@@ -71,7 +71,7 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
 
     /// The [version](Self::VERSION) that has introduced a command, or the newest field that it
     /// uses. The command carries it, and all nodes [reject](super::Error::Rejected) the command
-    /// until that version is in force. Default: 0.
+    /// until that version is effective. Default: 0.
     fn version_of(command: &Self::Command) -> u16 {
         let _ = command;
         0
@@ -143,7 +143,7 @@ impl<'a, A: App> Context<'a, A> {
         self.entry.session
     }
 
-    /// The [version](App::VERSION) of the commands that is in force.
+    /// The effective [version](App::VERSION) of the commands.
     pub fn version(&self) -> u16 {
         self.entry.version
     }

@@ -16,7 +16,7 @@ pub enum Error {
     /// Not sent: the command or the query does not serialize, for this reason.
     Encode(String),
     /// Not applied: the command or the query does not deserialize, or its
-    /// [version](super::App::version_of) is not in force yet.
+    /// [version](super::App::version_of) is not effective yet.
     Rejected,
     /// **The command was applied**, or the read answered, but the reply is unreadable for this
     /// reason. A watch goes on after an unreadable event.

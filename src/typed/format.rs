@@ -7,7 +7,7 @@
 //! malformed command              4 │ the reason, for the warning
 //! the request was rejected       0 │ 0
 //! the value did not serialize    0 │ 1
-//! snapshot                       "RGTYPE" │ 1 as u16 │ version in force: u16 │ MessagePack
+//! snapshot                       "RGTYPE" │ 1 as u16 │ effective version: u16 │ MessagePack
 //! ```
 //!
 //! A struct is a map with the names of its fields, and a variant has its name. Integers outside
@@ -145,7 +145,7 @@ fn no_message(bytes: &[u8]) -> Error {
 
 /// Why the bytes of an entry are not applied.
 pub(super) enum Refusal {
-    /// The version of the command is not in force.
+    /// The version of the command is not effective.
     TooNew,
     /// As far as anybody knows, they were never a command.
     Malformed(String),
@@ -157,7 +157,7 @@ pub(super) enum Refusal {
 #[inline]
 pub(super) fn decode_command<T: DeserializeOwned>(
     bytes: &[u8],
-    version_in_force: u16,
+    effective_version: u16,
 ) -> Result<T, Refusal> {
     let (version, value, seal) = match *bytes {
         [COMMAND, low, high, ref value @ ..] => ([low, high], value, None),
@@ -170,7 +170,7 @@ pub(super) fn decode_command<T: DeserializeOwned>(
         }
         _ => return Err(Refusal::Malformed("it is no typed command".into())),
     };
-    if u16::from_le_bytes(version) > version_in_force {
+    if u16::from_le_bytes(version) > effective_version {
         return Err(Refusal::TooNew);
     }
     let command = catch_unwind(|| decode_value(value));
@@ -323,7 +323,7 @@ pub(super) fn write_snapshot(
     to.into_inner().map(drop).map_err(|it| it.into_error())
 }
 
-/// Returns the version in force, and the state.
+/// Returns the effective version, and the state.
 pub(super) fn read_snapshot<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<(u16, T)> {
     let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     let (mut from, mut head, mut version) = (BufReader::new(from), [0; 8], [0; 2]);

@@ -39,7 +39,7 @@ pub fn encode_command<A: App>(command: &A::Command) -> Result<Vec<u8>, Error> {
 /// An [`App`] as a [`StateMachine`], without sessions. [`machine`] adds them.
 pub struct Machine<A> {
     app: A,
-    /// The version of the commands that is in force.
+    /// The effective version of the commands.
     version: u16,
     /// For the bytes of an event.
     buffer: Vec<u8>,

@@ -66,7 +66,7 @@ impl Leader {
         world.disks[self.at].log.is_quorum(ids)
     }
 
-    /// Members are in force when they are appended, so a named directory counts for the entry that
+    /// Members are effective when they are appended, so a named directory counts for the entry that
     /// names it.
     fn commits_entry(&self, world: &World, entry: Entry, followers: Set) -> bool {
         let named = match entry {

@@ -318,7 +318,7 @@ impl World {
         self.committed.push(Committed { log, holders });
     }
 
-    /// Members are in force when a leader appends them, so a voter record is held from then on.
+    /// Members are effective when a leader appends them, so a voter record is held from then on.
     pub fn note_holders(&mut self, log: &Log) {
         let holders = self.select(|_, disk| log.voter_records(disk));
         if let Some(last) = self

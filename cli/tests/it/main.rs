@@ -599,13 +599,13 @@ fn repair_can_make_a_node_the_only_member() {
 
     assert_eq!(node.json(confirmed, 0)["done"], true);
     let (log, found) = node.open(options()).expect("it opens");
-    let in_force = found.memberships().last().expect("it has members");
-    assert!(in_force.forced && in_force.is_only_voter(NodeId(2)));
+    let effective = found.memberships().last().expect("it has members");
+    assert!(effective.forced && effective.is_only_voter(NodeId(2)));
     let info = node.text(&["log", "info"], 0);
     let says = "members since index 61, by a reset: 2 (n2:7100";
     assert!(info.contains(says), "{info}");
-    assert_eq!((in_force.index, log.last(), found.vote.term), (61, 61, 3));
-    assert_eq!(log.known_peers().history(), in_force.history);
+    assert_eq!((effective.index, log.last(), found.vote.term), (61, 61, 3));
+    assert_eq!(log.known_peers().history(), effective.history);
     drop(log);
     assert!(node.text(confirmed, 0).contains("the only voter already"));
 }

@@ -189,7 +189,7 @@ impl Access {
     }
 }
 
-/// The users in force.
+/// The effective users.
 #[derive(Debug)]
 struct UserList {
     /// Their file; `None` for the password in the environment.

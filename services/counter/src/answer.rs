@@ -45,7 +45,7 @@ pub enum Answer<'a> {
     /// Values of nine bytes each; see [`values`].
     Values(&'a [u8]),
     Overflow,
-    /// The bytes are no command of the version in force.
+    /// The bytes are no command of the effective version.
     Malformed,
     /// The replies to the commands of a transaction, in their order.
     Replies(Parts<'a>),

@@ -25,7 +25,7 @@ pub struct Skew {
 #[derive(Clone, Copy, Debug)]
 pub struct Report<'a> {
     pub node: u32,
-    /// `None` leaves the node's earlier report in force.
+    /// `None` keeps the node's earlier report.
     pub difference_ms: Option<i64>,
     /// The ids of the voters, in little-endian order of bytes.
     pub voters: &'a [[u8; 4]],

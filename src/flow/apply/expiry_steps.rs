@@ -1,4 +1,4 @@
-//! Puts changed `SessionLimits` in force without ending a session within its lease.
+//! Makes changed `SessionLimits` effective without ending a session within its lease.
 //!
 //! A lease lasts for two thirds of the expiry under which it was granted, and a holder that is cut
 //! off learns of no change. So the expiry falls by at most a quarter at a time. Before each step
@@ -25,7 +25,7 @@ const PROBE: Request = Request::Keep {
 pub(super) struct ExpirySteps {
     target: SessionLimits,
     /// `StateMachine::session_expiry`
-    in_force: Arc<SessionExpiry>,
+    effective: Arc<SessionExpiry>,
     /// The expiry at the last look.
     seen_us: u64,
     request: Request,
@@ -33,11 +33,11 @@ pub(super) struct ExpirySteps {
 
 impl ExpirySteps {
     /// `None`: the command sets no expiry.
-    pub(super) fn of(command: &[u8], in_force: &Arc<SessionExpiry>) -> Option<Self> {
+    pub(super) fn of(command: &[u8], effective: &Arc<SessionExpiry>) -> Option<Self> {
         match Request::decode(command)? {
             (Request::SetLimits(target), _) if target.expire_after.is_some() => Some(Self {
                 target,
-                in_force: in_force.clone(),
+                effective: effective.clone(),
                 seen_us: 0,
                 request: PROBE,
             }),
@@ -58,18 +58,18 @@ impl ExpirySteps {
     }
 
     /// This node has applied the command. Returns the pause before the next one in µs, or `None`
-    /// if the limits are in force.
+    /// if the limits are effective.
     pub(super) fn on_applied(&mut self) -> Option<u64> {
         if self.request == Request::SetLimits(self.target) {
             return None;
         }
-        let in_force_us = self.in_force.after().map_or(0, micros);
-        let is_lowered = micros(self.target.expire_after?) < in_force_us;
-        if is_lowered && std::mem::replace(&mut self.seen_us, in_force_us) != in_force_us {
+        let effective_us = self.effective.after().map_or(0, micros);
+        let is_lowered = micros(self.target.expire_after?) < effective_us;
+        if is_lowered && std::mem::replace(&mut self.seen_us, effective_us) != effective_us {
             self.request = PROBE;
-            return Some(in_force_us);
+            return Some(effective_us);
         }
-        let step = Some(Duration::from_micros(in_force_us / 4 * 3)).max(self.target.expire_after);
+        let step = Some(Duration::from_micros(effective_us / 4 * 3)).max(self.target.expire_after);
         self.request = Request::SetLimits(self.target.with_expire_after(step));
         Some(0)
     }

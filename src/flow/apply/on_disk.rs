@@ -162,7 +162,7 @@ impl OnDisk {
             after: std::mem::replace(&mut changes.last, last),
             last,
             stamp: state.stamp(),
-            version_in_force: shared.apply.versions.in_force(),
+            effective_version: shared.apply.versions.effective(),
         };
         let effects = state.effects_mut();
         let mut notes = effects.feed.unwritten_notes();
@@ -184,7 +184,7 @@ impl OnDisk {
     ) -> Result<Option<Arc<SharedFlush>>, Fault> {
         debug_assert!(!state.effects().feed.has_notes(), "notes are unwritten");
         self.finish_flush(shared)?;
-        let (index, version) = (state.applied(), shared.apply.versions.in_force());
+        let (index, version) = (state.applied(), shared.apply.versions.effective());
         let begin_us = shared.clock.now_us();
         let checkpoint = Checkpoint::new(index, state.stamp(), version, &state.effects().timers);
         let flush = state.call("save_checkpoint", |machine| {

@@ -305,7 +305,7 @@ impl Snapshotter {
             machine: shared.identity.machine,
         };
         let effects = state.effects_mut();
-        let preamble = || Preamble::new(shared.apply.versions.in_force(), &effects.timers);
+        let preamble = || Preamble::new(shared.apply.versions.effective(), &effects.timers);
         let capture = Box::new(Capture {
             meta,
             purpose,

@@ -261,9 +261,9 @@ impl State {
         let Header { index, kind, .. } = *header;
         let membership = Membership::of_entry(index, payload)
             .map_err(|_| Fault::UnknownEntry { index, kind })?;
-        // Mostly these are the members in force, and one copy serves both stages.
-        let in_force = Some(shared.report.members.get()).filter(|it| **it == membership);
-        let membership = in_force.unwrap_or_else(|| Arc::new(membership));
+        // Mostly these are the effective members, and one copy serves both stages.
+        let effective = Some(shared.report.members.get()).filter(|it| **it == membership);
+        let membership = effective.unwrap_or_else(|| Arc::new(membership));
         let before = std::mem::replace(&mut self.membership, membership);
         if header.proposer == shared.identity.proposer && header.token != 0 {
             let outcome = if is_taken_back(&before, &self.membership) {
@@ -293,7 +293,7 @@ impl State {
             return Err(Fault::UnknownEntry { index, kind });
         };
         let versions = &shared.apply.versions;
-        if version <= versions.in_force() {
+        if version <= versions.effective() {
             return Ok(());
         }
         if version > versions.newest {
@@ -301,7 +301,7 @@ impl State {
         }
         attempt(|| upgrade(here(&mut self.machine), version, index))
             .map_err(|failure| machine_fault("upgrade", index, failure))?;
-        versions.set_in_force(&self.writer, version);
+        versions.set_effective(&self.writer, version);
         let (node, group) = shared.ids();
         tracing::info!(
             node,

@@ -64,7 +64,7 @@ impl Engine {
         call: impl FnOnce(&mut LifeCycle, &Facts<'_>) -> T,
     ) -> T {
         let (core, shared) = (&self.core, &self.shared);
-        let is_in_force = core.membership().1.has(self.life_cycle.own().id);
+        let is_in_members = core.membership().1.has(self.life_cycle.own().id);
         let facts = Facts {
             ids: shared.ids(),
             writer: &self.writer,
@@ -79,7 +79,7 @@ impl Engine {
             leader: core.leader(),
             leads: core.is_leader(),
             votes: core.votes(),
-            is_member: is_in_force && !core.is_excluded() && !shared.consensus.is_removed(),
+            is_member: is_in_members && !core.is_excluded() && !shared.consensus.is_removed(),
             is_excluded: core.is_excluded(),
             is_stopping: shared.stop() != Stop::No,
             random: shared.identity.proposer.0 ^ core.term(),

@@ -12,7 +12,9 @@ use crate::event::public_index;
 use crate::flow::consensus::Engine;
 use crate::flow::links::rings::{ApplyEvent, Proposal};
 use crate::life_cycle::controller::Event;
-use crate::life_cycle::members::{InForce, ids_of, is_taken_back, open_voter_records, with_roles};
+use crate::life_cycle::members::{
+    EffectiveMembers, ids_of, is_taken_back, open_voter_records, with_roles,
+};
 use crate::raft::{self, ChangeRefused};
 use crate::request::failure::Failure;
 use crate::request::token::Token;
@@ -22,7 +24,7 @@ use crate::types::NodeId;
 pub(super) struct KnownMembers {
     /// In the order of their entries.
     list: Vec<Arc<Membership>>,
-    /// Another membership may be in force since the last publication.
+    /// Another membership may have taken effect since the last publication.
     has_changed: bool,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct KnownMembers {
 pub(super) struct ChangeRequest(Option<Token>);
 
 impl KnownMembers {
-    /// `known` has at least the membership in force.
+    /// `known` has at least the effective membership.
     pub(super) fn new(known: &[Arc<Membership>]) -> Self {
         Self {
             list: known.to_vec(),
@@ -64,7 +66,7 @@ impl KnownMembers {
         self.has_changed = true;
     }
 
-    /// Forgets the memberships before the last committed one, which can never be in force again.
+    /// Forgets the memberships before the last committed one, which can never be effective again.
     pub(super) fn commit(&mut self, index: u64) {
         let committed = self.count_upto(index);
         self.list.drain(..committed.saturating_sub(1));
@@ -99,7 +101,7 @@ impl Engine {
             .clone()
     }
 
-    /// Publishes the membership in force, if it has changed.
+    /// Publishes the effective membership, if it has changed.
     pub(super) fn publish_members(&mut self) {
         if !std::mem::take(&mut self.members.has_changed) {
             return;
@@ -125,11 +127,11 @@ impl Engine {
         self.network.wake(); // The network stage tells the connections whom to dial.
     }
 
-    /// Passes the members in force to the other stages.
+    /// Passes the effective members to the other stages.
     pub(super) fn share_members(&self) {
         let (members, moving) = (self.membership(), self.moving());
         let published = &self.shared.report.members;
-        published.publish(&self.writer, InForce { members, moving });
+        published.publish(&self.writer, EffectiveMembers { members, moving });
     }
 
     /// The members that have another address than in the last members that are known to be

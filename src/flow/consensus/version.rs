@@ -1,5 +1,5 @@
 //! Raises the version of the commands (`StateMachine::newest_version`): a leader appends the lowest
-//! version that the members have announced, unless that version is already in force.
+//! version that the members have announced, unless that version is already effective.
 //!
 //! An announcement counts only while its connection lasts: a member that is away may return with an
 //! earlier program.
@@ -95,7 +95,7 @@ impl Engine {
 
     fn version_in_log(&self) -> u16 {
         let in_log = self.leader.as_ref().map_or(0, |it| it.versions.in_log);
-        in_log.max(self.shared.apply.versions.in_force())
+        in_log.max(self.shared.apply.versions.effective())
     }
 
     /// `None`: the node is not connected.

@@ -59,7 +59,7 @@ impl<D: Dir> Context<'_, D> {
 
 /// The node's position in the life cycle of its group, at the start.
 pub(crate) struct MemberStart {
-    /// The memberships from the last one that is certainly committed. The last one is in force.
+    /// The memberships from the last one that is certainly committed. The last one is effective.
     pub(crate) memberships: Vec<Arc<Membership>>,
     /// The parts of the node's member status that do not change while it runs.
     pub(crate) member_status: MemberStatus,

@@ -79,7 +79,7 @@ impl Network {
         self.shared.report.members.version() != self.members_version
     }
 
-    /// Tells admission and the link about the members in force, and about the history that they
+    /// Tells admission and the link about the effective members, and about the history that they
     /// give a tentative node.
     #[cold]
     fn follow_members(&mut self, link: &mut impl Link) {

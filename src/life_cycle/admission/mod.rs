@@ -355,9 +355,9 @@ impl Admission {
 
     /// Returns the effective members, and tells `peers` which members have an uncommitted move.
     fn members_for_peers(&mut self) -> Arc<Membership> {
-        let in_force = self.shared.report.members.read();
-        self.peers.moving.clone_from(&in_force.moving);
-        in_force.members.clone()
+        let effective = self.shared.report.members.read();
+        self.peers.moving.clone_from(&effective.moving);
+        effective.members.clone()
     }
 
     /// Decides whether a peer that has connected is heard, and reports the result to the consensus

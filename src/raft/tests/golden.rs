@@ -18,7 +18,7 @@
 //! | `due 1` | appends the membership that is due on 1 to finish a change or to take it back |
 //! | `take-back 1` | takes back the change that 1 has begun, by order of its operator |
 //! | `reset 1` | makes 1 the only member, by order of its operator |
-//! | `members [1 ..]` | prints the membership in force |
+//! | `members [1 ..]` | prints the effective membership |
 //! | `transfer 1 [2]` | lets 1 transfer its leadership, to 2 or any voter |
 //! | `persist 1 [count=2]` | the disk of 1 finishes its next writes, or all |
 //! | `deliver 2 [from=1] [count=1] [nth=0]` | delivers the messages to 2 in order, or only the `nth` |

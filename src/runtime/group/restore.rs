@@ -34,7 +34,7 @@ use crate::flow::side::background::restore::{open, restore};
 use crate::state_machine::call::{at_start, attempt};
 use crate::state_machine::changes::Changes;
 use crate::state_machine::timers::Timers;
-use crate::state_machine::version::check_in_force;
+use crate::state_machine::version::check_effective_version;
 use crate::state_machine::{EntryStamp, Kind, StateMachine, format_of};
 use crate::types::Index;
 
@@ -52,7 +52,7 @@ struct Opened {
     resumes: (Index, Option<EntryStamp>),
     /// The timers as of the entry `resumes`.
     timers: Timers,
-    version_in_force: u16,
+    effective_version: u16,
     /// The notes in the stored changes, which begin after this entry.
     notes: Vec<u8>,
     notes_after: Index,
@@ -69,7 +69,7 @@ impl Opened {
         self.saves_changes = true;
         for changes in Changes::after(self.resumes.0, &stored)? {
             self.resumes = (changes.span.last, Some(changes.span.stamp));
-            self.version_in_force = changes.span.version_in_force;
+            self.effective_version = changes.span.effective_version;
             self.timers.redo(changes.timers);
             self.notes.extend_from_slice(changes.notes.0);
         }
@@ -97,7 +97,7 @@ fn open_machine(machine: &mut dyn StateMachine) -> Result<Opened, StartError> {
     let mut opened = Opened {
         last: own,
         resumes,
-        version_in_force: checkpoint.as_ref().map_or(0, |it| it.version_in_force),
+        effective_version: checkpoint.as_ref().map_or(0, |it| it.effective_version),
         timers: checkpoint.map(|it| it.timers()).unwrap_or_default(),
         notes: Vec::new(),
         notes_after: resumes.0,
@@ -119,24 +119,24 @@ fn check_version(
     log: &Reader,
 ) -> Result<(), StartError> {
     let index = opened.last.0;
-    let in_force = at_start("version_in_force", || Ok(machine.version_in_force()))?;
+    let effective = at_start("version_in_force", || Ok(machine.version_in_force()))?;
     let version = match (index, recovered.last_index) {
         (0, 0) => 0,
-        (0, _) if !opened.is_durable && in_force > 0 => {
-            in_force.min(version_of_first_command(log).unwrap_or(u16::MAX))
+        (0, _) if !opened.is_durable && effective > 0 => {
+            effective.min(version_of_first_command(log).unwrap_or(u16::MAX))
         }
         // The state may be ahead of its checkpoint.
-        _ => in_force.max(opened.version_in_force),
+        _ => effective.max(opened.effective_version),
     };
     if version > at_start("newest_version", || Ok(machine.newest_version()))? {
         return Err(StartError::TooOld { index, version });
     }
     let failed = |failure| StartError::StateMachine(StateMachineError::new("open", index, failure));
-    attempt(|| check_in_force(machine, version)).map_err(failed)
+    attempt(|| check_effective_version(machine, version)).map_err(failed)
 }
 
-/// The version in force at the log's first command. A state that has applied no command cannot have
-/// a later version. `None`: the log has no command, or lacks its beginning.
+/// The effective version at the log's first command. A state that has applied no command cannot
+/// have a later version. `None`: the log has no command, or lacks its beginning.
 fn version_of_first_command(log: &Reader) -> Option<u16> {
     let (mut next, mut version) = (1, 0);
     while next <= log.written() {
@@ -165,9 +165,9 @@ pub(crate) fn restore_state<D: Dir>(
     check_version(machine, &opened, recovered, &log.reader())?;
     let (own, stamp) = opened.resumes;
     let (first, last) = (recovered.first_index, recovered.last_index);
-    let in_force = recovered.memberships().last();
+    let effective = recovered.memberships().last();
     let (id, directory) = (config.host.id, recovered.identity.incarnation);
-    let is_alone = in_force.is_some_and(|one| one.votes_alone(id, directory));
+    let is_alone = effective.is_some_and(|one| one.votes_alone(id, directory));
     let reaches_log = |index: Index| index >= first - 1;
     // Without peers, a node applies only entries that are durable in its own log.
     if opened.last.0 > last && is_alone {
@@ -357,8 +357,8 @@ fn foreign_evidence<D: Dir>(
         return Some("the log has never come near that index");
     }
     // The entry of a reset is applied only together with a later entry.
-    let in_force = recovered.memberships().last();
-    if in_force.is_some_and(|one| one.forced && one.index == own && own == recovered.last_index) {
+    let effective = recovered.memberships().last();
+    if effective.is_some_and(|one| one.forced && one.index == own && own == recovered.last_index) {
         return Some("the members were reset when the log ended before that entry");
     }
     let snapshot = recovered

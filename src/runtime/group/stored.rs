@@ -52,7 +52,7 @@ impl StoredNode {
         let path = group_path(data_dir.as_ref(), group);
         let inspection = inspect::inspect(&path).ok()?;
         let identity = inspection.identity.value()?.identity;
-        let members = inspection.membership_in_force().map(members_of);
+        let members = inspection.effective_membership().map(members_of);
         let last = StartList::of_group(&path).unwrap_or_default();
         Some(Self {
             id: identity.node_id,
@@ -123,7 +123,7 @@ fn set_aside(
     };
     let locked = HostDirectory::open(Disk::new(root), &own, true)?;
     let inspection = inspect::inspect(path)?;
-    let to = match inspection.membership_in_force() {
+    let to = match inspection.effective_membership() {
         _ if inspection.excluded.is_some() => return Ok(()),
         _ if !has_entries(&inspection) && stored.node_id != id => removed,
         Some(members) if has_entries(&inspection) && is_in_the_way(config, stored, members) => {

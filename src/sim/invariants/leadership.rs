@@ -135,7 +135,7 @@ impl Leadership {
     }
 
     /// `leader` reports that everything up to `index` is committed. Requires a quorum of durable
-    /// logs, by one of `memberships`: those that were in force on the leader when it counted. The
+    /// logs, by one of `memberships`: those that were effective on the leader when it counted. The
     /// first log is the leader's.
     pub(crate) fn on_commit(
         &mut self,

@@ -80,12 +80,12 @@ impl KnownMembers {
         entry
     }
 
-    /// The members in force in a log up to `upto`, and the index of their entry.
-    pub(crate) fn in_force(&self, log: &LogModel, upto: u64) -> (u64, &Membership) {
+    /// The effective members in a log up to `upto`, and the index of their entry.
+    pub(crate) fn effective(&self, log: &LogModel, upto: u64) -> (u64, &Membership) {
         self.latest(upto, |(index, term)| log.term(index) == Some(term))
     }
 
-    /// The members in force in a log after its entry `committed`, and all later ones.
+    /// The effective members in a log after its entry `committed`, and all later ones.
     pub(crate) fn since(
         &self,
         log: &LogModel,
@@ -93,8 +93,8 @@ impl KnownMembers {
     ) -> impl Iterator<Item = &Membership> {
         let later = self.by_entry.range((committed, u64::MAX)..);
         let later = later.filter(move |(at, _)| log.term(at.0) == Some(at.1));
-        let (_, in_force) = self.in_force(log, committed);
-        std::iter::once(in_force).chain(later.map(|(_, known)| &known.0))
+        let (_, effective) = self.effective(log, committed);
+        std::iter::once(effective).chain(later.map(|(_, known)| &known.0))
     }
 
     /// The committed members, and the index of their entry.
@@ -115,7 +115,8 @@ impl KnownMembers {
         })
     }
 
-    /// The committed members, and those of later entries. All of them may be in force on some node.
+    /// The committed members, and those of later entries. All of them may be effective on some
+    /// node.
     pub(crate) fn possible(&self, leadership: &Leadership) -> impl Iterator<Item = &Membership> {
         let (_, committed) = self.committed(leadership);
         let after = (leadership.committed(), u64::MAX);
@@ -177,7 +178,7 @@ impl KnownMembers {
             return Ok(ChangeKind::Reset);
         }
         let (now, _) = &self.by_entry[&(index, term)];
-        let (before_at, before) = self.in_force(log, index - 1);
+        let (before_at, before) = self.effective(log, index - 1);
         let before_term = log.term(before_at);
         let is_committed = leadership.term(before_at) == before_term;
         let fail = |why: &str| {

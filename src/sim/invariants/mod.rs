@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `logs` | log matching; committed entries are never truncated; recovery keeps durable entries and invents none |
 //! | `leadership` | election safety; leader completeness; commits need a quorum of durable logs and the leader's own term |
-//! | `members` | members change one step at a time; quorums are those of the members in force |
+//! | `members` | members change one step at a time; quorums are those of the effective members |
 //! | `promises` | no vote, acknowledgement or term is sent before it is durable |
 //! | `raft` | the four files above together, as every simulator checks them |
 //! | `bounds` | `purged <= older snapshot`, `purged <= applied <= committed`, `durable <= written`; rings and tables keep their limits |

@@ -51,7 +51,7 @@ impl RaftChecks {
         Self::after((0, 0), members)
     }
 
-    /// A history that continues a log after an entry, with the members in force there.
+    /// A history that continues a log after an entry, with the effective members there.
     pub(crate) fn after((index, term): EntryId, members: Membership) -> Self {
         Self {
             leadership: Leadership::of_committed(&vec![term; index as usize]),
@@ -178,8 +178,8 @@ impl RaftChecks {
         self.check_completeness(node)
     }
 
-    /// Only a voter campaigns: of the members in force, or of any since the last ones that the node
-    /// knows to be committed.
+    /// Only a voter campaigns: of the effective members, or of any since the last ones that the
+    /// node knows to be committed.
     fn check_may_campaign(&self, node: &SeenNode, process: &Process) -> CheckResult {
         let (role, core) = (node.role.0, process.core());
         let last = core.last_index();
@@ -237,10 +237,10 @@ impl RaftChecks {
         let mut logs = vec![node.copy()];
         others.for_each(|log| logs.push(log));
         // The poll may have appended other members after it had counted, or before.
-        let (_, counted) = self.members.in_force(&node.log, committed);
-        let in_force = [counted, process.core().membership().1];
+        let (_, counted) = self.members.effective(&node.log, committed);
+        let effective = [counted, process.core().membership().1];
         let leader = (node.host, term);
-        let commit = (self.leadership).on_commit(leader, committed, &logs, &in_force)?;
+        let commit = (self.leadership).on_commit(leader, committed, &logs, &effective)?;
         findings.commit = Some(commit);
         Ok(())
     }

@@ -118,7 +118,7 @@ pub(crate) fn last_in(checkpoint: Index, stored: Option<&[Vec<u8>]>) -> io::Resu
 }
 
 /// Applies the first entry of a term. All nodes run the same code, so its newest version of the
-/// commands is in force before the first command, as in a new group.
+/// commands is effective before the first command, as in a new group.
 pub(crate) fn begin_term(machine: &mut dyn StateMachine, term: Term, at: Index, time_us: u64) {
     machine.new_term(term, at, time_us);
     if at == 1 {

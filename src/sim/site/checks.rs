@@ -323,7 +323,7 @@ impl Site<'_> {
         }
     }
 
-    /// Other members are in force on a server.
+    /// Other members have taken effect on a server.
     fn check_members(&mut self, at: usize, members: Arc<Membership>) -> CheckResult {
         let server = &mut self.servers[at];
         let before = std::mem::replace(&mut server.dir.members, members.clone());

@@ -35,7 +35,7 @@ pub(super) struct History {
     pub(super) answered: Vec<(u64, u64)>,
     /// Id and address of each of its members, in the log or in fact, at any time.
     pub(super) places: BTreeSet<(NodeId, String)>,
-    /// The highest entry whose members were in force on one of its nodes.
+    /// The highest entry whose members were effective on one of its nodes.
     pub(super) members_index: Index,
     /// The entries whose members an administrator has asked to change.
     pub(super) asked: BTreeSet<Index>,

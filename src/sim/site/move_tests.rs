@@ -122,10 +122,10 @@ fn the_end_of_a_change_proves_its_move_after_a_restart() -> CheckResult {
     site.restart_all(&[leader], &site.wanted_list())?;
     site.run_for(2_000_000)?;
     let process = site.servers[leader].process();
-    let in_force = process.shared.report.members.read().clone();
-    assert!(!in_force.members.joint);
-    assert!(process.core().highest_commit_ever() < in_force.members.index - 1);
-    assert!(in_force.moving.is_empty());
+    let effective = process.shared.report.members.read().clone();
+    assert!(!effective.members.joint);
+    assert!(process.core().highest_commit_ever() < effective.members.index - 1);
+    assert!(effective.moving.is_empty());
     Ok(())
 }
 
@@ -150,9 +150,9 @@ fn a_moved_node_counts_once_its_joint_entry_is_committed() -> CheckResult {
         site.advance_to(site.now_us + ELECTION_US / 100)?;
     }
     let process = site.servers[third].process();
-    let in_force = process.shared.report.members.read().clone();
-    assert!(in_force.members.joint);
-    assert_eq!(process.core().commit(), in_force.members.index);
-    assert!(in_force.moving.is_empty());
+    let effective = process.shared.report.members.read().clone();
+    assert!(effective.members.joint);
+    assert_eq!(process.core().commit(), effective.members.index);
+    assert!(effective.moving.is_empty());
     Ok(())
 }

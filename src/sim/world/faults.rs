@@ -458,7 +458,7 @@ impl World<'_> {
         let group = &self.groups[at.group];
         let members = &group.raft.members;
         let counts_it = |host: usize, peer: &SimNode| {
-            let (_, known) = members.in_force(&peer.seen.log, peer.seen.log.last());
+            let (_, known) = members.effective(&peer.seen.log, peer.seen.log.last());
             group.may_be_member(NodeId(host as u32 + 1)) || peer.starts > 0 && known.has(at.id())
         };
         let nodes = self.nodes.of_group(at.group).enumerate();

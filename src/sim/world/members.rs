@@ -14,7 +14,7 @@ impl World<'_> {
         let node = &mut self.nodes[at];
         let members = &self.groups[at.group].raft.members;
         let last = node.seen.log.last();
-        let (index, right) = members.in_force(&node.seen.log, last);
+        let (index, right) = members.effective(&node.seen.log, last);
         let before = std::mem::replace(&mut node.members_index, index);
         if index < before {
             self.counts.add("path: uncommitted members truncated");
@@ -78,8 +78,8 @@ impl World<'_> {
         let (members, log) = (&group.raft.members, &self.nodes[at].seen.log);
         for (entry, kind) in changes {
             group.reference.lock().expect_skipped();
-            let (_, before) = members.in_force(log, entry.0 - 1);
-            let (_, now) = members.in_force(log, entry.0);
+            let (_, before) = members.effective(log, entry.0 - 1);
+            let (_, now) = members.effective(log, entry.0);
             let mut added = now.members().filter(|id| !before.has(*id));
             if added.any(|id| self.nodes[Replica::of(at.group, id)].seen.log.last() > 0) {
                 self.counts.add("path: removed node returned");

@@ -142,8 +142,8 @@ impl World<'_> {
             return Ok(());
         }
         let process = self.nodes[at].running();
-        let (in_force, members) = process.core().membership();
-        if entry.is_some() && Some(in_force) == entry && members.voters == [at.id()] {
+        let (effective, members) = process.core().membership();
+        if entry.is_some() && Some(effective) == entry && members.voters == [at.id()] {
             return Ok(()); // It has to be elected.
         }
         if self.has_sound_disks(at.host) && self.operator(group).rng.chance(300_000) {

@@ -113,7 +113,7 @@ fn holdings(
     Ok(Holdings {
         identity: file.identity,
         initial_membership: file.initial_membership.clone(),
-        newest: inspection.membership_in_force().cloned(),
+        newest: inspection.effective_membership().cloned(),
         first,
         last,
         snapshots: sound.collect(),

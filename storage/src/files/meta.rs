@@ -8,7 +8,7 @@
 //!                                                               │or reset_to     │
 //! ```
 //!
-//! The slot with the higher sequence is in force. Invariants:
+//! The slot with the higher sequence is effective. Invariants:
 //! - A slot is written only while the other one holds the last durable state, so a torn write loses
 //!   nothing durable.
 //! - No slot is written while its flush runs. States saved meanwhile wait for the next write.
@@ -244,7 +244,7 @@ impl<F: File> Meta<F> {
         self.is_unwritten() || self.sequence != self.durable
     }
 
-    /// Writes the slot in force again, unchanged. After a failed flush it may be in the page cache
+    /// Writes the effective slot again, unchanged. After a failed flush it may be in the page cache
     /// only, in pages that the kernel considers clean.
     pub(crate) fn rewrite(&mut self) -> Result<(), StorageError> {
         let (sequence, incarnation) = (self.durable, self.incarnation);

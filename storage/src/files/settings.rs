@@ -6,7 +6,7 @@
 //!  ├ magic ─┼ crc32c ┼ ver ┼ len ┼─ first, len bytes ─┼─ known, to the end ─┤
 //! ```
 //!
-//! The settings that are in force are in the log. A start that finds a damaged file asks for no
+//! The settings that are effective are in the log. A start that finds a damaged file asks for no
 //! change.
 
 use crate::error::{Doing, StorageError};

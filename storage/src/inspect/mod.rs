@@ -194,9 +194,9 @@ impl Inspection {
         }
     }
 
-    /// The membership in force after the next start: the last one in the log, committed or not, or
+    /// The effective membership after the next start: the last one in the log, committed or not, or
     /// the newest outside of it.
-    pub fn membership_in_force(&self) -> Option<&Membership> {
+    pub fn effective_membership(&self) -> Option<&Membership> {
         match self.next_start() {
             Outcome::Opens {
                 membership: Some(last),
@@ -208,7 +208,7 @@ impl Inspection {
 
     /// Term and vote as the next start reads them.
     pub fn vote(&self) -> Option<Vote> {
-        self.meta.in_force().map(|slot| slot.vote)
+        self.meta.effective_slot().map(|slot| slot.vote)
     }
 }
 
@@ -363,7 +363,7 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
     // Without the identity, the meta file tells which incarnation the other files must have.
     let ids = identity.value().map(|file| &file.identity);
     let incarnation = ids.map(|ids| ids.incarnation);
-    let incarnation = incarnation.or(meta.in_force().map(|slot| slot.incarnation));
+    let incarnation = incarnation.or(meta.effective_slot().map(|slot| slot.incarnation));
     let heal = small::heal(dir, has("heal"), incarnation)?;
     let excluded = Exclusion::read(dir, &names)?;
     let segments = segment::all(dir, incarnation)?;
@@ -472,7 +472,7 @@ fn without_identity<D: Dir>(
 ) -> Outcome {
     let detail = match identity {
         SmallFile::Damaged(detail) => format!("{detail}; no other file says which node this is"),
-        _ if segments.is_empty() && meta.in_force().is_none() => return Outcome::Empty,
+        _ if segments.is_empty() && meta.effective_slot().is_none() => return Outcome::Empty,
         _ => "the file is missing".to_owned(),
     };
     let path = dir.path("identity");
@@ -531,7 +531,7 @@ fn decide<D: Dir>(
         membership: None,
         decisions: Vec::new(),
     };
-    let slot = meta.in_force();
+    let slot = meta.effective_slot();
     let single_copy = meta.slots.contains(&None);
     if slot.is_none() && !heal {
         let detail = "both copies of term and vote are damaged";

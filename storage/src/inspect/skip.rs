@@ -114,7 +114,7 @@ pub fn skippable<D: Dir>(
     }
     let peers = inspection.peers.value();
     let recorded = peers.map_or(HistoryId::NONE, |peers| peers.history);
-    let members = inspection.membership_in_force();
+    let members = inspection.effective_membership();
     let history = match (recorded, members) {
         (HistoryId::NONE, Some(members)) => members.history,
         (HistoryId::NONE, None) => return Err(NotSkippable::NoLog),

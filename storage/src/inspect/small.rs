@@ -62,7 +62,7 @@ impl<T> SmallFile<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SlotReport {
-    /// The slot with the higher sequence is in force.
+    /// The slot with the higher sequence is effective.
     pub sequence: u64,
     /// Term and vote.
     pub vote: Vote,
@@ -85,8 +85,8 @@ pub struct MetaReport {
 }
 
 impl MetaReport {
-    /// The slot in force.
-    pub fn in_force(&self) -> Option<SlotReport> {
+    /// The effective slot.
+    pub fn effective_slot(&self) -> Option<SlotReport> {
         let slots = self.slots.into_iter().flatten();
         slots.max_by_key(|slot| slot.sequence)
     }

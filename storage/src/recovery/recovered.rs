@@ -32,7 +32,7 @@ pub struct Recovered {
     pub snapshot: Option<(SnapshotId, SnapshotMeta)>,
     /// The terms of the records, each with its first index.
     pub term_runs: Vec<(u64, u64)>,
-    /// The memberships in the records, in order. The last one is in force, committed or not.
+    /// The memberships in the records, in order. The last one is effective, committed or not.
     pub memberships: Vec<Membership>,
     /// The findings and actions of recovery, file by file.
     pub decisions: Vec<Decision>,

@@ -31,11 +31,11 @@ impl<D: Dir> Log<D> {
     /// This node is no member, or a write failed. In the second case the reset has to be repeated.
     pub fn reset_members(&mut self, recovered: &Recovered) -> Result<Membership, StorageError> {
         let (node, incarnation) = (self.identity.node_id, self.identity.incarnation);
-        let (in_force, index) = (recovered.memberships().last(), self.last + 1);
-        let parent = in_force.map_or(HistoryId::NONE, |members| members.history);
+        let (effective, index) = (recovered.memberships().last(), self.last + 1);
+        let parent = effective.map_or(HistoryId::NONE, |members| members.history);
         let before = self.known_peers.history().or(parent);
         let history = before.after_reset(self.dir.random());
-        let reduced = in_force.and_then(|all| all.reduced_to(node, incarnation, history, index));
+        let reduced = effective.and_then(|all| all.reduced_to(node, incarnation, history, index));
         let membership = reduced.ok_or_else(|| {
             let why = format!("node {node} is no member of the group");
             StorageError::membership(&self.dir.path("log"), MembershipError::Invalid(why))

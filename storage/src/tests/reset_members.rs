@@ -38,15 +38,15 @@ fn a_reset_of_the_members_is_complete_or_can_be_repeated() {
         for seed in 0..16 {
             let left = memory.power_cut(Loss::Random(seed));
             let (mut log, found) = try_open(&left).expect("sound");
-            let in_force = found.memberships().last().expect("it has members").clone();
+            let effective = found.memberships().last().expect("it has members").clone();
             let peers = log.known_peers();
-            assert!(in_force.forced || !is_done, "step {steps}");
-            if in_force.forced {
-                assert_eq!(peers.history(), in_force.history, "step {steps}");
+            assert!(effective.forced || !is_done, "step {steps}");
+            if effective.forced {
+                assert_eq!(peers.history(), effective.history, "step {steps}");
                 assert_eq!((peers.list(), found.last_index), (vec![], 6));
-                assert!(in_force.is_only_voter(NODE));
+                assert!(effective.is_only_voter(NODE));
                 assert_eq!(
-                    in_force.members()[0].incarnation,
+                    effective.members()[0].incarnation,
                     log.identity().incarnation
                 );
                 continue;

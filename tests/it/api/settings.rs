@@ -11,7 +11,7 @@ use super::*;
 /// Has one setting, a byte. Each command with one sets it, and a query returns it.
 struct Dial {
     configured: u8,
-    in_force: u8,
+    effective: u8,
 }
 
 impl StateMachine for Dial {
@@ -21,22 +21,22 @@ impl StateMachine for Dial {
 
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, _)) = batch.next() {
-            self.in_force = entry.command[0];
+            self.effective = entry.command[0];
         }
         Ok(())
     }
 
     fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.push(self.in_force);
+        reply.push(self.effective);
     }
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
-        let in_force = self.in_force;
-        Ok(Box::new(move |to| to.write_all(&[in_force])))
+        let effective = self.effective;
+        Ok(Box::new(move |to| to.write_all(&[effective])))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        from.read_exact(std::slice::from_mut(&mut self.in_force))
+        from.read_exact(std::slice::from_mut(&mut self.effective))
     }
 }
 
@@ -64,7 +64,7 @@ impl Rig {
     fn start_with_setting(&mut self, at: usize, (sessions, dial): Setting) {
         let dial = Dial {
             configured: dial,
-            in_force: dial,
+            effective: dial,
         };
         let (machine, journal) = (Sessions::new(dial, limits(sessions)), Journal::default());
         journal.0.sessions.get_or_init(|| machine.metrics());
@@ -77,8 +77,8 @@ impl Rig {
         self.start_with_setting(at, setting);
     }
 
-    /// The setting in force on each node, once the node has caught up.
-    fn in_force(&self) -> [Setting; 3] {
+    /// The effective setting on each node, once the node has caught up.
+    fn effective(&self) -> [Setting; 3] {
         [0, 1, 2].map(|at| {
             let query = encoded(Request::Plain);
             let reply = until_some("a read is answered", || {
@@ -105,7 +105,7 @@ const DIFFERENT: [Setting; 3] = [(1, 1), (2, 2), (3, 3)];
 #[test]
 fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores() {
     let mut group = Rig::with_settings(DIFFERENT);
-    let initial = group.in_force();
+    let initial = group.effective();
     assert!(
         DIFFERENT.iter().any(|one| initial == [*one; 3]),
         "{initial:?}"
@@ -116,7 +116,7 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
         }
         group.restart_with_setting(at, setting);
         lead(&group.nodes, at as u32 + 1);
-        assert_eq!(group.in_force(), initial);
+        assert_eq!(group.effective(), initial);
     }
 
     let backup = group.file("backup");
@@ -132,30 +132,30 @@ fn the_settings_of_the_first_leader_survive_other_leaders_snapshots_and_restores
             .expect("it is restored");
     }
     (0..3).for_each(|at| group.start_with_setting(at, (9, 9)));
-    assert_eq!(group.in_force(), initial);
+    assert_eq!(group.effective(), initial);
 }
 
 #[test]
-fn the_first_start_after_a_release_without_settings_keeps_the_limits_in_force() {
+fn the_first_start_after_a_release_without_settings_keeps_the_effective_limits() {
     let mut group = Rig::with_settings([(1, 1); 3]);
     lead(&group.nodes, 1);
     commit(&group.nodes[0], &encoded(Request::SetLimits(limits(5))));
-    assert_eq!(group.in_force(), [(5, 1); 3]);
+    assert_eq!(group.effective(), [(5, 1); 3]);
     let dir = group.places.data_dir(1);
     std::fs::remove_file(dir.join("group-0/settings")).expect("it is there");
     group.restart_with_setting(1, (1, 2));
     // The limits would be proposed before the setting of the machine inside.
     until("all have the new setting", || {
-        group.in_force().iter().all(|(_, dial)| *dial == 2)
+        group.effective().iter().all(|(_, dial)| *dial == 2)
     });
-    assert_eq!(group.in_force(), [(5, 2); 3]);
+    assert_eq!(group.effective(), [(5, 2); 3]);
 }
 
 #[test]
 fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
     let mut group = Rig::with_settings([(1, 1); 3]);
-    let until_in_force = |group: &Rig, setting| {
-        until("all have the setting", || group.in_force() == [setting; 3]);
+    let until_effective = |group: &Rig, setting| {
+        until("all have the setting", || group.effective() == [setting; 3]);
     };
     let set_limits = |group: &Rig, sessions| {
         lead(&group.nodes, 1);
@@ -166,9 +166,9 @@ fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
     };
     set_limits(&group, 5);
     group.restart_with_setting(1, (1, 2));
-    until_in_force(&group, (5, 2));
+    until_effective(&group, (5, 2));
     group.restart_with_setting(1, (7, 2));
-    until_in_force(&group, (7, 2));
+    until_effective(&group, (7, 2));
 
     // It is proposed once, or the next change would be preceded by it.
     let file = group.places.data_dir(1).join("group-0/settings");
@@ -179,7 +179,7 @@ fn a_restart_changes_only_the_settings_that_differ_from_the_last_start() {
     });
     set_limits(&group, 5);
     group.restart_with_setting(1, (7, 3));
-    until_in_force(&group, (5, 3));
+    until_effective(&group, (5, 3));
 }
 
 /// A journal with these settings.

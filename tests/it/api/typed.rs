@@ -218,7 +218,7 @@ fn a_request_that_does_not_decode_is_rejected_and_stops_no_node() {
 }
 
 #[test]
-fn a_new_command_is_rejected_until_its_version_is_in_force() {
+fn a_new_command_is_rejected_until_its_version_is_effective() {
     for (max_version, outcome) in [(0, Err(Error::Rejected)), (1, Ok(0))] {
         let mut cluster = cluster(1, |node| node.max_version(max_version));
         let shop = replica(&cluster, 1);

@@ -24,7 +24,7 @@ struct App {
     count: u64,
     /// Each version adds another amount for a command.
     sum: u64,
-    /// The entry at which each version came into force.
+    /// The entry at which each version took effect.
     switches: Vec<Index>,
     disk: Option<Disk>,
     ignores_upgrade: bool,

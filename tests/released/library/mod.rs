@@ -130,7 +130,7 @@ struct Group {
     /// Commands in sessions, with their replies.
     retries: Vec<(Vec<u8>, Vec<u8>)>,
     claimed: Vec<claims::ClaimedSession>,
-    /// The version of the commands that is in force.
+    /// The effective version of the commands.
     version: u16,
 }
 
@@ -661,7 +661,7 @@ fn assert_notes_from(index: u64, node: &Node, expected: &[String]) {
 fn the_stored_voter_records_name_the_directories_and_the_absent_initial_member_takes_its_own() {
     with_case("7fd74fe4", "seats", |mut case, dir| {
         let stored = inspect(&dir.join("1/group-0")).expect("read");
-        let voter_records = stored.membership_in_force().expect("members");
+        let voter_records = stored.effective_membership().expect("members");
         assert!(voter_records.author().is_some(), "{voter_records:?}");
         let are_taken = voter_records
             .members()
@@ -764,7 +764,7 @@ fn stored_commit_index(group: &Path) -> u64 {
 
 fn has_confirmed_addresses(group: &Path) -> bool {
     let stored = inspect(group).expect("read");
-    let voter_records = stored.membership_in_force().expect("members");
+    let voter_records = stored.effective_membership().expect("members");
     voter_records
         .members()
         .iter()

@@ -28,7 +28,7 @@ pub(super) const POISON_TIMER: u64 = 1_000;
 pub(super) struct Notes {
     /// A line for each note.
     pub(super) text: Vec<u8>,
-    /// Each becomes a note when it is put in force.
+    /// Each becomes a note when it takes effect.
     pub(super) settings: Vec<String>,
     /// For a state on disk: the file with the last checkpoint and its text, in JSON.
     pub(super) file: Option<PathBuf>,

@@ -63,7 +63,7 @@ pub struct Exceeded {
 }
 
 impl Quota {
-    /// The quota in force; `None` until a server has recorded its limit.
+    /// The effective quota; `None` until a server has recorded its limit.
     pub fn bytes(&self) -> Option<u64> {
         self.lowest.map(|(bytes, _)| bytes)
     }
@@ -96,11 +96,11 @@ impl Quota {
     }
 
     fn find_lowest(&mut self) {
-        self.lowest = self.limits_in_force().min();
+        self.lowest = self.effective_limits().min();
     }
 
     /// Each limit in bytes, with its node.
-    fn limits_in_force(&self) -> impl Iterator<Item = (u64, u32)> {
+    fn effective_limits(&self) -> impl Iterator<Item = (u64, u32)> {
         let limits = self.limits.iter();
         limits.map(|(node, limit)| (limit.raised_to(self.inherited_bytes), *node))
     }

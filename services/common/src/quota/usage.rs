@@ -48,7 +48,7 @@ impl Usage {
     /// The limit of each server that has recorded one, by id. As in the setting, 0 means none.
     pub fn limits(&self) -> Vec<(u32, u64)> {
         let quota = self.0.quota.lock();
-        let limits = quota.limits_in_force();
+        let limits = quota.effective_limits();
         Vec::from_iter(limits.map(|(bytes, node)| (node, if bytes < u64::MAX { bytes } else { 0 })))
     }
 
@@ -63,7 +63,7 @@ impl Usage {
 /// Logs when the state reaches the quota. Blocks until the node stops.
 ///
 /// `encode` returns the server's command for a change, or `None` while the version of the commands
-/// that has it is not in force.
+/// that has it is not effective.
 pub fn maintain(
     node: &Node,
     own: Limit,

@@ -6,7 +6,7 @@
 //!   A client's absolute times are converted by the [`Skew`].
 //! - **Timers.** One timer, set for the earliest deadline, frees the memory of expired keys. No
 //!   reply depends on when it fires, unless the keys fill the quota.
-//! - **Versions.** Until version [`LIFETIMES`] is in force, the replies, snapshots and digests are
+//! - **Versions.** Until version [`LIFETIMES`] is effective, the replies, snapshots and digests are
 //!   those of the releases before it.
 //!
 //! While the keys fill the [`Quota`], an entry that would create a key is refused as a whole. No
@@ -272,7 +272,7 @@ impl Counters {
         });
     }
 
-    /// Appends the state beside the keys, as the version in force has it.
+    /// Appends the state beside the keys, as the effective version has it.
     fn encode_head(&self, out: &mut Vec<u8>) {
         self.servers.encode(out);
         if self.version >= SELF_CHECKS {

@@ -21,7 +21,7 @@ pub(crate) fn until_limits_are_recorded(cluster: &Cluster) {
     });
 }
 
-fn until_in_force(cluster: &Cluster, id: usize, is_expected: impl Fn(u64) -> bool) {
+fn until_effective(cluster: &Cluster, id: usize, is_expected: impl Fn(u64) -> bool) {
     until(format_args!("server {id} has the expected quota"), || {
         is_expected(memory(cluster, id).0)
     });
@@ -59,7 +59,7 @@ fn the_member_with_the_lowest_limit_decides_for_all() {
     cluster.set_args(3, &["--maxmemory", "20000"]);
     cluster.ids().for_each(|id| cluster.start_node(id));
     cluster.incr(1, "old");
-    until_in_force(&cluster, 1, |bytes| bytes == 20_000);
+    until_effective(&cluster, 1, |bytes| bytes == 20_000);
     fill(&cluster, 1, 10);
     for id in cluster.ids() {
         assert!(is_refused(&cluster, id, "INCR new"));
@@ -75,7 +75,7 @@ fn the_member_with_the_lowest_limit_decides_for_all() {
     cluster.kill(3);
     assert!(is_refused(&cluster, 1, "INCR new"), "a member is down");
     cluster.start_with_more(3, &["--maxmemory", "40000"]);
-    until_in_force(&cluster, 3, |bytes| bytes == 40_000);
+    until_effective(&cluster, 3, |bytes| bytes == 40_000);
     assert_eq!(cluster.ask::<i64>(3, &["DBSIZE"]), size);
     assert!(
         is_refused(&cluster, 3, &first),
@@ -85,7 +85,7 @@ fn the_member_with_the_lowest_limit_decides_for_all() {
     assert_eq!(cluster.ask::<i64>(3, &second), 1);
 
     cluster.ask::<Value>(1, &["RAFT", "REMOVE", "3"]);
-    until_in_force(&cluster, 1, |bytes| bytes == 1 << 20);
+    until_effective(&cluster, 1, |bytes| bytes == 1 << 20);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn refuse_keys_and_keep_running(limit: &str, quota_bytes: u64) {
     }
     let leader = cluster.until_leader();
     cluster.incr(leader, "old");
-    until_in_force(&cluster, leader, |bytes| bytes == quota_bytes);
+    until_effective(&cluster, leader, |bytes| bytes == quota_bytes);
     fill(&cluster, leader, 4_000);
 
     let follower = leader % 3 + 1;

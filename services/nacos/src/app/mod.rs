@@ -50,7 +50,8 @@ pub(crate) struct App {
     pub(crate) shared: Arc<Shared>,
     /// With the ids that the servers of the list really have.
     pub(crate) options: Options,
-    /// The scope in this server's settings. [`login_scope`](Self::login_scope) is the one in force.
+    /// The scope in this server's settings. [`login_scope`](Self::login_scope) is the effective
+    /// one.
     pub(crate) own_login_scope: AtomicLoginScope,
     /// The node's timeout of a request. Its limits of overload are parts of this time.
     pub(crate) request_timeout: Duration,

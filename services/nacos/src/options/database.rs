@@ -21,7 +21,7 @@ impl Options {
         // The image's file has `""` for no platform, and a URL whose placeholders have no values.
         let names_one = |value: &str| !matches!(value.trim_matches('"'), "" | "derby");
         let is_set = |name: &&str| {
-            let setting = sources.in_force(name).next_back();
+            let setting = sources.effective(name).next_back();
             let setting = setting.filter(|it| it.source.0 > Rank::WorkingDirectory);
             setting.is_some_and(|it| sources.value(it).is_ok_and(|value| names_one(&value)))
         };

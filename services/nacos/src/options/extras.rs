@@ -47,7 +47,7 @@ impl Options {
 
     pub(super) fn take_extras(&mut self, sources: &Sources<'_>) -> Result<Extras, String> {
         let server_ip = server_ip(sources)?;
-        for setting in OWN_HOST_KEYS.iter().flat_map(|key| sources.in_force(key)) {
+        for setting in OWN_HOST_KEYS.iter().flat_map(|key| sources.effective(key)) {
             if sources
                 .value(setting)
                 .is_ok_and(|it| !it.is_empty() && Some(it) != server_ip)

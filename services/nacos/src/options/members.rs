@@ -50,7 +50,7 @@ impl Options {
         let beside = file.map(|it| it.with_file_name("cluster.conf"));
         self.list_from_file(beside.as_deref())?;
         let (main, others): (Vec<_>, Vec<_>) = sources
-            .in_force(LIST)
+            .effective(LIST)
             .rev()
             .partition(|it| it.source.0 == Rank::MainFile);
         self.list_from_settings(&main, sources)?;

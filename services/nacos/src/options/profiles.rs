@@ -1,4 +1,4 @@
-//! Spring's profiles: the conditions under which a file, or a document within it, is in force.
+//! Spring's profiles: the conditions under which a file, or a document within it, is effective.
 
 /// Whether a condition such as `prod`, `a, b` or `cloud & !test` holds. One with parentheses is not
 /// evaluated, and holds.

@@ -166,7 +166,7 @@ fn is_on(sources: &Sources<'_>, name: &str) -> Result<bool, String> {
 
 /// Whether a source opens the routes for operators to other machines. Only the exact switch does.
 fn opens_operator_routes(sources: &Sources<'_>) -> bool {
-    let setting = sources.in_force(ADMIN_LOGIN).next_back();
+    let setting = sources.effective(ADMIN_LOGIN).next_back();
     let value = setting.and_then(|it| sources.value(it).ok());
     let mut values = value
         .as_deref()

@@ -159,7 +159,7 @@ impl Options {
         name: &str,
         sources: &'a Sources<'_>,
     ) -> Option<&'a Setting> {
-        let setting = sources.in_force(name).next_back()?;
+        let setting = sources.effective(name).next_back()?;
         self.ignore(&setting.key, false);
         Some(setting)
     }
@@ -227,7 +227,7 @@ fn precedence(setting: &Setting, names: &[&str]) -> Option<usize> {
     let key = letters(&setting.key);
     let index = names.iter().rev().position(|name| letters(name) == key)?;
     match names[0] {
-        _ if !setting.is_in_force => None,
+        _ if !setting.is_effective => None,
         TOKEN_KEY | TOKEN_SECONDS | LOGIN_SYSTEM => Some(0),
         // A file that no setting names may be another server's.
         _ => (setting.source.0 > Rank::NearbyFile).then_some(index),
@@ -238,10 +238,10 @@ fn precedence(setting: &Setting, names: &[&str]) -> Option<usize> {
 pub(super) fn server_ip(sources: &Sources<'_>) -> Result<Option<String>, String> {
     let main = OWN_HOST_KEYS.map(|key| {
         sources
-            .in_force(key)
+            .effective(key)
             .rfind(|it| it.source.0 == Rank::MainFile)
     });
-    let any = OWN_HOST_KEYS.map(|key| sources.in_force(key).next_back());
+    let any = OWN_HOST_KEYS.map(|key| sources.effective(key).next_back());
     for setting in main.into_iter().chain(any).flatten() {
         let host = sources.value(setting)?;
         if !host.is_empty() {

@@ -1,9 +1,9 @@
 //! Collects settings from all places in which Nacos, as a program of Spring Boot, looks for them:
 //! files, variables, and the options that its start scripts pass to Java.
 //!
-//! [`Sources::in_force`] is the merged view, from which every option comes. A switch for a login or
-//! for TLS also counts where it is overridden. A source that cannot be read is an error if it may
-//! have such a switch.
+//! [`Sources::effective`] is the merged view, from which every option comes. A switch for a login
+//! or for TLS also counts where it is overridden. A source that cannot be read is an error if it
+//! may have such a switch.
 //!
 //! An earlier source wins:
 //!
@@ -79,7 +79,7 @@ const VARIABLE_PREFIXES: &[&str] = &[
     "springsecurity",
     "springssl",
 ];
-/// The [`letters`] of options that every program of Spring has. They are not in force in capitals,
+/// The [`letters`] of options that every program of Spring has. They are not effective in capitals,
 /// where they are likely to be another program's.
 const AMBIGUOUS: [&str; 3] = ["serverport", "serveraddress", "serverservletcontextpath"];
 /// The beginnings of the [`letters`] of the options that place a server in a cluster.
@@ -130,7 +130,7 @@ pub(super) struct Setting {
     /// The profiles of its file and of its document.
     conditions: Vec<String>,
     /// Its conditions hold, and it is not taken for another program's.
-    pub(super) is_in_force: bool,
+    pub(super) is_effective: bool,
 }
 
 /// A file that Spring would look for.
@@ -208,17 +208,17 @@ impl<'a> Sources<'a> {
             .filter(move |it| letters(&it.key) == name)
     }
 
-    /// Those of [`named`](Self::named) that are in force.
-    pub(super) fn in_force(
+    /// Those of [`named`](Self::named) that are effective.
+    pub(super) fn effective(
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = &Setting> + use<'_> {
-        self.named(name).filter(|it| it.is_in_force)
+        self.named(name).filter(|it| it.is_effective)
     }
 
     /// The value of an option, unless it is empty. A placeholder without a value stays in it.
     pub(super) fn text(&self, name: &str) -> Option<String> {
-        let setting = self.in_force(name).next_back()?;
+        let setting = self.effective(name).next_back()?;
         Some(self.value(setting).unwrap_or_else(|_| setting.text.clone()))
             .filter(|it| !it.is_empty())
     }
@@ -248,7 +248,7 @@ impl<'a> Sources<'a> {
         java::arguments(self.variable("JAVA_OPTS").unwrap_or_default()).unwrap_or_default()
     }
 
-    /// The value of a setting, with its placeholders replaced. One that is not in force may refer
+    /// The value of a setting, with its placeholders replaced. One that is not effective may refer
     /// to others of its kind.
     pub(super) fn value(&self, setting: &Setting) -> Result<String, String> {
         let find = |name: &str| {
@@ -263,7 +263,7 @@ impl<'a> Sources<'a> {
             match self
                 .settings
                 .iter()
-                .rfind(|it| it.key == name && (it.is_in_force || !setting.is_in_force))
+                .rfind(|it| it.key == name && (it.is_effective || !setting.is_effective))
             {
                 Some(found) if variable.is_none() || found.source.0 > Rank::Variable => {
                     Some(found.text.clone())
@@ -288,7 +288,7 @@ impl<'a> Sources<'a> {
             origin: origin.into(),
             source,
             conditions: Vec::new(),
-            is_in_force: !(may_be_foreign && AMBIGUOUS.contains(&&*letters(key))),
+            is_effective: !(may_be_foreign && AMBIGUOUS.contains(&&*letters(key))),
         };
         self.settings.insert(at, setting);
     }
@@ -395,7 +395,7 @@ impl<'a> Sources<'a> {
         if *rank <= Rank::NearbyFile && is_application(path) && !main.is_none_or(is_application) {
             for setting in self.settings.iter_mut().filter(|it| it.source.1 > before) {
                 let name = letters(&setting.key);
-                setting.is_in_force &= !MEMBERSHIP.iter().any(|it| name.starts_with(it));
+                setting.is_effective &= !MEMBERSHIP.iter().any(|it| name.starts_with(it));
             }
         }
         Ok(())
@@ -451,7 +451,7 @@ impl<'a> Sources<'a> {
             active
         });
         for setting in &mut self.settings {
-            setting.is_in_force &= modes.iter().any(|active| {
+            setting.is_effective &= modes.iter().any(|active| {
                 setting
                     .conditions
                     .iter()

@@ -45,7 +45,7 @@ pub(super) async fn share(app: Arc<App>) {
     }
 }
 
-/// Acts on each change of the scope in force. Runs as long as the server.
+/// Acts on each change of the effective scope. Runs as long as the server.
 pub(super) async fn follow(app: Arc<App>, mut known: LoginScope) {
     loop {
         sleep(PERIOD).await;

@@ -257,8 +257,8 @@ pub(super) const RULES: &[Rule] = &[
 ];
 
 impl Rule {
-    /// Whether a setting without an effect leaves this protection off. `options` are those in
-    /// force.
+    /// Whether a setting without an effect leaves this protection off. `options` are the effective
+    /// ones.
     pub(super) fn refuses(
         &self,
         name: &str,

@@ -7,8 +7,8 @@
 //!
 //! Invariant: no handshake is taken while the state has another history than the group.
 //!
-//! The sessions of a backup from before version 1 of the commands end once that version is in
-//! force.
+//! The sessions of a backup from before version 1 of the commands end once that version is
+//! effective.
 
 use std::time::{Duration, SystemTime};
 

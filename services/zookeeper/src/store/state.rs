@@ -44,7 +44,7 @@ pub(crate) struct State {
     pub(crate) opened: i64,
     /// The state of another ensemble arrives: nobody is served.
     pub(crate) is_importing: bool,
-    /// The version of the commands that is in force.
+    /// The effective version of the commands.
     pub(crate) version: u16,
     /// The identifier of the history that the sessions belong to; 0 until a leader has recorded it.
     pub(crate) history: u64,

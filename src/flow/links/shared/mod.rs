@@ -157,8 +157,8 @@ impl Shared {
             wakers,
             ..
         } = context;
-        let in_force = member.memberships.last().expect("one is in force");
-        let report = Report::new(config, in_force.clone(), Repairs::of_a_start(recovered));
+        let effective = member.memberships.last().expect("one is in force");
+        let report = Report::new(config, effective.clone(), Repairs::of_a_start(recovered));
         if let Some(exclusion) = recovered.excluded {
             report.set_exclusion(exclusion, member.exclusion_cause, member.desired.is_some());
         }

@@ -100,10 +100,10 @@ impl ConsensusCells {
         self.log_offset_us.store(offset_us, Ordering::Relaxed);
     }
 
-    /// A member that has not announced a version above `in_force`, which another member has.
-    pub(crate) fn version_held_back_by(&self, in_force: u16) -> Option<NodeId> {
+    /// A member that has not announced a version above `effective`, which another member has.
+    pub(crate) fn version_held_back_by(&self, effective: u16) -> Option<NodeId> {
         let lacking = self.lacking.load(Ordering::Relaxed);
-        (lacking >> 32 > in_force.into()).then_some(NodeId(lacking as u32))
+        (lacking >> 32 > effective.into()).then_some(NodeId(lacking as u32))
     }
 
     /// Publishes a member, and a version that the member has not announced.

@@ -82,7 +82,7 @@ impl Shared {
         let log_bytes = self.reader().used_bytes_from(0);
         let levels = &self.network.levels;
         let common_level = levels.common(&self.report.members.get(), self.identity.id);
-        let version_in_force = self.apply.versions.in_force();
+        let version_in_force = self.apply.versions.effective();
         Status {
             id: self.identity.id,
             group: self.identity.group,

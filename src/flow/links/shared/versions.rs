@@ -13,7 +13,7 @@ pub(crate) struct Versions {
     /// `newest`, limited by `Builder::max_version`.
     pub(crate) announced: u16,
     /// The version of the applied state, which is published before the applied index.
-    in_force: AtomicU16,
+    effective: AtomicU16,
 }
 
 impl Versions {
@@ -22,15 +22,15 @@ impl Versions {
         Self {
             newest,
             announced: newest.min(max.unwrap_or(u16::MAX)),
-            in_force: machine.version_in_force().into(),
+            effective: machine.version_in_force().into(),
         }
     }
 
-    pub(crate) fn in_force(&self) -> u16 {
-        self.in_force.load(Ordering::Acquire)
+    pub(crate) fn effective(&self) -> u16 {
+        self.effective.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_in_force(&self, _: &ApplyWriter, version: u16) {
-        self.in_force.store(version, Ordering::Release);
+    pub(crate) fn set_effective(&self, _: &ApplyWriter, version: u16) {
+        self.effective.store(version, Ordering::Release);
     }
 }

@@ -11,7 +11,7 @@ use crate::flow::links::shared::exports::record_use_of_timers;
 use crate::state_machine::call::attempt;
 use crate::state_machine::preamble::Preamble;
 use crate::state_machine::timers::Timers;
-use crate::state_machine::version::check_in_force;
+use crate::state_machine::version::check_effective_version;
 use crate::state_machine::{Checkpoint, EntryStamp, StateMachine};
 use crate::types::Index;
 
@@ -64,7 +64,7 @@ pub(crate) fn restore<D: Dir, R: Read>(
             }
             _ => machine.restore(&mut reader)?,
         }
-        check_in_force(machine, version)?;
+        check_effective_version(machine, version)?;
         if let Some(state) = machine.durable() {
             call = "save_checkpoint";
             let (term, time_us) = (meta.term, meta.time_us);

@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Committed entries are durable on a majority of the voters, also after any crash. During a
     /// change one of the two majorities is enough: that of the new voters if the final membership
-    /// is in force on the leader, that of the others if it has taken the change back. No leader of
+    /// is effective on the leader, that of the others if it has taken the change back. No leader of
     /// a joint membership is elected without both.
     pub(crate) fn check_committed_is_durable(&self) {
         let last = self.committed.last();

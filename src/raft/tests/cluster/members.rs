@@ -52,7 +52,7 @@ impl Cluster {
         all
     }
 
-    /// The membership in force on a node, by its log.
+    /// The effective membership on a node, by its log.
     pub(crate) fn membership_of(&self, id: u64) -> (u64, Membership) {
         let last = self.node(id).log.last();
         self.memberships_since(id, last).remove(0)
