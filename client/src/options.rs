@@ -9,7 +9,7 @@ use ringbuf::IdleStrategy;
 /// The options of a [`Client`](crate::Client) or a [`Pipeline`](crate::Pipeline). In a
 /// [`Cluster`](crate::Cluster), each group has these limits.
 ///
-/// # Unfit nodes
+/// # Unhealthy nodes
 ///
 /// The client leaves a node that is unhealthy, or that is recovering from data loss. A stalled node
 /// counts as unhealthy after its `proposal_timeout`. Requests wait for a healthy node. Only reads

@@ -189,7 +189,7 @@ impl Claim {
 }
 
 /// Asks for the next batch of the feed. The reply has its items, and then the position after them.
-/// Its value is the node's commit index when the fetch arrived, or 0 if the node is not fit.
+/// Its value is the node's commit index when the fetch arrived, or 0 if the node is unhealthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     pub position: Position,
@@ -325,7 +325,7 @@ impl<'a> Call<'a> {
 pub enum Role {
     /// The node is not a member, or is stopping.
     OutOfService,
-    /// The node knows no leader, or is not fit for another reason.
+    /// The node knows no leader, or is unhealthy for another reason.
     Leaderless,
     Follower,
     Leader,

@@ -13,7 +13,7 @@ use crate::status::{
     HopStatus, PeerStatus, RefusalStatus, RingStatus, Role, SnapshotStatus, Status, TransferStatus,
 };
 use crate::types::{Member, Members, NodeId};
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 /// A host with its groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -360,7 +360,7 @@ impl GroupReport {
             change: status.change.as_ref().map(ToString::to_string),
             peers: status.peers.iter().map(PeerReport::from).collect(),
             snapshot: SnapshotReport::from(&status.snapshot),
-            unfit: status.unfit.map(|unfit| unfit.name().into()),
+            unfit: status.unfit.map(|reason| reason.name().into()),
             healing: status.healing,
             removed: status.removed,
             is_excluded: status.excluded.is_some(),
@@ -408,7 +408,7 @@ fn problems(status: &Status) -> Vec<String> {
     let open = ((status.role == Role::Leader || lacks_leader) && !open.is_empty())
         .then(|| advice::open_voter_records(&open.join(", ")));
     let all = error.chain(excluded).chain(list).chain(open);
-    let stall = status.unfit.filter(|unfit| unfit.is_stall());
+    let stall = status.unfit.filter(|reason| reason.is_stall());
     all.chain(snapshots)
         .chain(stall.map(|stall| stall.to_string()))
         .collect()

@@ -113,7 +113,7 @@ impl Rounds {
         }
     }
 
-    /// Lets `to` lead if it is fit, and has applied `index`.
+    /// Lets `to` lead if it is healthy, and has applied `index`.
     fn attempt(&mut self, group: u32, to: NodeId, index: Index) -> Attempt {
         let answer = self.movable(group).and_then(|node| ask(&node, to, index));
         let is_ready = answer.is_some_and(|answer| answer.recv_timeout(STEP_TIMEOUT) == Ok(true));
@@ -140,8 +140,8 @@ impl Rounds {
 fn ask(leader: &Node, to: NodeId, index: Index) -> Option<Receiver<bool>> {
     let shared = leader.shared();
     let peers = shared.report.peers();
-    let is_fit = peers.iter().any(|it| it.id == to && it.fit);
-    (is_fit && !leader.members().changing).then(|| {
+    let is_healthy = peers.iter().any(|it| it.id == to && it.fit);
+    (is_healthy && !leader.members().changing).then(|| {
         let token = shared.clock.now_us();
         let answer = shared.readiness.ask(to, token, index);
         shared.wake_all();

@@ -46,7 +46,7 @@ use crate::state_machine::Kind;
 use crate::state_machine::{CommandFilter, SessionExpiry};
 use crate::status::Status;
 use crate::types::{Index, Member, Members, NewLeader, NodeId};
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 use crate::util::clock::{deadline, micros, time_left};
 use crate::wire::MAX_ATTACHED;
 
@@ -627,8 +627,9 @@ impl Node {
         self.inner.shared.status()
     }
 
-    /// A health check. This node can serve if it is a member, has a leader, has caught up, and no
-    /// work has waited for its disk, its state machine or a commit for ten election timeouts.
+    /// Checks the node's health (*fitness*). This node can serve if it is a member, has a leader,
+    /// has caught up, and no work has waited for its disk, its state machine or a commit for ten
+    /// election timeouts.
     ///
     /// Takes no lock, sends nothing and does not wake a quiescent group, so it can be asked for
     /// each request. The answer is about a heartbeat old. A hung disk shows only once it has a
@@ -638,7 +639,7 @@ impl Node {
     /// The reason why the node cannot serve.
     #[doc(alias = "health")]
     pub fn fitness(&self) -> Result<(), Unfit> {
-        self.inner.shared.fitness()
+        self.inner.shared.health()
     }
 
     /// Reports that a thread of your program is stalled, or runs again. Call it from a watchdog,
@@ -649,7 +650,7 @@ impl Node {
     /// votes, replicates and applies.
     pub fn set_stalled(&self, is_stalled: bool) {
         let shared = &self.inner.shared;
-        shared.consensus.fitness.set_program_stalled(is_stalled);
+        shared.consensus.health.set_program_stalled(is_stalled);
         shared.wake_all();
     }
 

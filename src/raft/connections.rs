@@ -40,7 +40,7 @@ impl Core {
         }
         self.keep_bootstrapping();
         self.connections.0.retain(|node| node.0 != id);
-        self.fitness.on_disconnected(id);
+        self.health.on_disconnected(id);
         if let Some(progress) = self.peer_mut(id).and_then(Peer::progress_mut) {
             progress.assume_lost();
         }

@@ -79,7 +79,7 @@ impl Core {
         if !is_valid(append) || self.rejects_as_diverged(from, append) {
             return;
         }
-        self.fitness.on_append(from, append.commit);
+        self.health.on_append(from, append.commit);
         let (write, outcome) = if self.matches(append.prev_index, append.prev_term) {
             if self.rejects_cut_record(from, append, sizes)
                 || !self.take_entries(append, memberships)

@@ -16,13 +16,13 @@
 //!
 //! A leader whose disk is stalled waits for nothing, and steps down if it cannot transfer.
 //!
-//! `tests/rank.rs`, `tests/fitness.rs`
+//! `tests/rank.rs`, `tests/health.rs`
 
 use crate::raft::election::MAX_DOUBLINGS;
 use crate::raft::rank::{Condition, Rank};
 use crate::raft::{Core, Membership};
 use crate::types::NodeId;
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 /// The state of hand-overs that outlasts a leadership.
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ impl Core {
         rivals.filter(move |&id| {
             let is_able = match own.condition {
                 Condition::Stalled => self.would_relieve(id),
-                _ => self.is_fit_to_lead(id),
+                _ => self.is_healthy_successor(id),
             };
             is_able && members.is_voter(id)
         })
@@ -100,7 +100,7 @@ impl Core {
         if self.is_transferring() || self.commit() < index || members.is_joint() {
             return;
         }
-        let (own, now_us, trial_us) = (self.rank(self.id()), self.now_us, self.fitness_limit_us());
+        let (own, now_us, trial_us) = (self.rank(self.id()), self.now_us, self.health_limit_us());
         let voters: Vec<NodeId> = self.better_voters().collect();
         let (tenure, past) = (&mut self.role.leading_mut().tenure, &mut self.hand_overs);
         tenure.outranked_us = voters.first().and(tenure.outranked_us.or(Some(now_us)));
@@ -112,9 +112,9 @@ impl Core {
         let is_first_attempt = tenure.retry_us == 0;
         let is_urgent = tenure.has_new_priorities
             || !own.is_eligible && is_first_attempt
-            || self.fitness.is_program_stalled();
+            || self.health.is_program_stalled();
         let (pause_us, steady_us) = (self.config.fail_back_us, self.config.election_timeout_us);
-        let due_us = if own.is_fit() && !is_urgent {
+        let due_us = if own.is_healthy() && !is_urgent {
             let held_us = tenure.begin_us + pause_us * u64::from(tenure.is_transfer);
             past.pause_end_us.max(held_us).max(since_us + trial_us)
         } else if is_urgent || !is_first_attempt {
@@ -135,7 +135,7 @@ impl Core {
         let (tenure, past) = (&mut self.role.leading_mut().tenure, &mut self.hand_overs);
         (tenure.outranked_us, tenure.has_new_priorities) = (None, false);
         past.stall = (own.condition == Condition::Stalled).then_some(Unfit::StateMachine);
-        if own.is_fit() {
+        if own.is_healthy() {
             tenure.retry_us *= u64::from(!own.is_eligible); // The pause is enough.
             // The first repetition may follow the transfer of an operator, and does not count.
             let is_repeated = !is_urgent && now_us < past.pause_end_us + pause_us;
@@ -175,7 +175,7 @@ impl Core {
         if self.now_us < self.role.leading().tenure.retry_us || !self.transfer_among(voters) {
             return false;
         }
-        let retry_us = self.now_us + self.transfer_time_us(None) + self.fitness_limit_us();
+        let retry_us = self.now_us + self.transfer_time_us(None) + self.health_limit_us();
         self.role.leading_mut().tenure.retry_us = retry_us;
         true
     }

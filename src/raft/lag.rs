@@ -155,7 +155,7 @@ impl Core {
     /// Whether a peer gets the periodic heartbeat or offer that is due now; if so, notes the time.
     pub(super) fn take_due_heartbeat(&mut self, at: usize) -> bool {
         let lag_us = self.lag_of(self.peers[at].id).unwrap_or(0);
-        // A follower samples its fitness in the turns that heartbeats cause.
+        // A follower samples its health in the turns that heartbeats cause.
         let pause_us = lag_us.min(self.config.election_timeout_us);
         let now_us = self.now_us;
         let peer = self.progress_mut(at);

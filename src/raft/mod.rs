@@ -39,7 +39,7 @@
 //! | `leader_transfer.rs` | leadership transfer | 3.10 |
 //! | `quiesce.rs` | an idle group sends no heartbeats | not there |
 //! | `lag.rs` | timeouts on overloaded hosts | not there |
-//! | `fitness.rs` | whether a node does its work | not there |
+//! | `health.rs` | whether a node does its work | not there |
 //! | `successor.rs` | which voters have the log, can commit, or are stalled | 4.2.1 |
 //! | `rank.rs` | which voter should lead; who campaigns first | not there |
 //! | `hand_over.rs` | when a leader lets a better voter lead | not there |
@@ -59,10 +59,10 @@ mod connections;
 mod divergence;
 mod election;
 mod exclusion;
-mod fitness;
 mod follower;
 mod hand_over;
 mod heal;
+mod health;
 mod lag;
 mod leader;
 mod leader_transfer;
@@ -94,8 +94,8 @@ use std::fmt;
 use std::sync::Arc;
 
 pub(crate) use self::change::ChangeRefused;
-pub(crate) use self::fitness::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::heal::DataLoss;
+pub(crate) use self::health::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::lag::{Lags, MAX_LAG_TIMEOUTS, is_much_slower};
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
@@ -111,10 +111,10 @@ use self::commit::Commit;
 use self::connections::Connections;
 use self::election::ElectionTimer;
 use self::exclusion::Exclusion;
-use self::fitness::Fitness;
 use self::follower::LeaderContact;
 use self::hand_over::HandOvers;
 use self::heal::Healing;
+use self::health::Health;
 use self::leader_transfer::Transfers;
 use self::lease::Leases;
 use self::log::{LogId, TermSpans};
@@ -265,7 +265,7 @@ pub(crate) struct Core {
     transfers: Transfers,
     hand_overs: HandOvers,
     quiescence: Quiescence,
-    fitness: Fitness,
+    health: Health,
     reports: Reports,
     exclusion: Exclusion,
     /// `None` unless the node has lost durable data.
@@ -315,7 +315,7 @@ impl Core {
             transfers: Transfers::default(),
             hand_overs: HandOvers::default(),
             quiescence: Quiescence::default(),
-            fitness: Fitness::default(),
+            health: Health::default(),
             reports: Reports::default(),
             exclusion: Exclusion::new(term, initial.is_as_restored),
             healing,
@@ -536,7 +536,7 @@ impl Core {
         let followers = self.peers.iter_mut().filter_map(Peer::progress_mut);
         followers.for_each(Progress::release_memory);
         self.log.release_memory();
-        self.fitness.release_memory();
+        self.health.release_memory();
         self.memberships.release_memory();
         self.writes.release_memory();
         self.reads.release_memory();

@@ -56,7 +56,7 @@ impl Rank {
     }
 
     /// Whether the voter has no trouble.
-    pub(super) fn is_fit(self) -> bool {
+    pub(super) fn is_healthy(self) -> bool {
         self.condition == Condition::Ready && self.is_host_quick
     }
 }
@@ -102,8 +102,8 @@ impl Core {
     }
 
     /// As a leader: whether a peer could lead right away, about as well as this node.
-    pub(crate) fn is_fit_to_lead(&self, id: NodeId) -> bool {
-        self.rank(id).is_fit()
+    pub(crate) fn is_healthy_successor(&self, id: NodeId) -> bool {
+        self.rank(id).is_healthy()
     }
 
     /// How much later than usual this node campaigns when its leader is lost.

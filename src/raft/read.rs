@@ -268,7 +268,7 @@ impl Core {
             Some(index) => {
                 // The index was valid at the time of the request, not when the reply arrived.
                 self.reads.bound_commit(sent_us, index);
-                self.fitness.on_read_index(from, index);
+                self.health.on_read_index(from, index);
                 Output::ReadReady { request_id, index }
             }
             None => Output::ReadFailed { request_id },

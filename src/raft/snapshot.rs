@@ -59,7 +59,7 @@ impl Core {
         }
         self.record(Step::ReceiveSnapshot { index });
         if index > self.commit() {
-            self.fitness.on_snapshot();
+            self.health.on_snapshot();
             if term > self.term() {
                 self.become_follower(term, None);
             }

@@ -1,10 +1,10 @@
-//! The leader's comparison of the voters by their fitness (`fitness.rs`): which have the log, which
+//! The leader's comparison of the voters by their health (`health.rs`): which have the log, which
 //! can commit, and which are stalled. Not in the paper.
 //!
 //! Every bound here grows with the delays of the node that is compared with. So slowness that all
 //! nodes share moves no leadership, and delays no transfer and no change of the members.
 
-use crate::raft::fitness::Delays;
+use crate::raft::health::Delays;
 use crate::raft::{Core, Membership};
 use crate::types::NodeId;
 
@@ -180,10 +180,10 @@ impl Core {
         self.is_active(id) && self.is_stalled_beside(self.own_delays().disk_us, id, other_us)
     }
 
-    /// Whether a peer's delay is about as short as the delays of this node, or of a fit one.
+    /// Whether a peer's delay is about as short as the delays of this node, or of a healthy one.
     pub(super) fn is_as_quick(&self, delay_us: u64) -> bool {
         let own_us = self.own_delays().expected_us();
-        let own_us = own_us * u64::from(own_us < self.fitness_limit_us());
+        let own_us = own_us * u64::from(own_us < self.health_limit_us());
         delay_us <= self.config.election_timeout_us / 2 + 2 * own_us
     }
 

@@ -6,23 +6,23 @@
 //! | `votes` | which candidate gets a vote |
 //! | `exact` | one append to one follower, for all small pairs of logs |
 //! | `rank` | which voters should lead |
-//! | `fitness` | slow and hung disks, links and state machines |
+//! | `health` | slow and hung disks, links and state machines |
 //! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
 //! | `slow` | slow disks and far links: elections, probes, reads |
 //! | `lag` | overloaded hosts |
 //! | `hostile` | messages that no correct peer sends |
 //! | `random` | random runs with faults, snapshots and data loss |
 //!
-//! `golden`, `rank`, `fitness`, `slow`, `lag` and `random` share the model in `cluster`, which
+//! `golden`, `rank`, `health`, `slow`, `lag` and `random` share the model in `cluster`, which
 //! checks the invariants at every step.
 
 mod cluster;
 mod divergence;
 mod exact;
 mod exclusion;
-mod fitness;
 mod golden;
 mod heal;
+mod health;
 mod hostile;
 mod lag;
 mod random;

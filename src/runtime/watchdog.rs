@@ -8,7 +8,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::request::time_limits::Limits;
 use crate::runtime::scheduler::{Common, Groups};
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 use crate::util::panic;
 
 /// A stuck thread is checked so many times in an election timeout, to see its return.
@@ -58,13 +58,13 @@ impl Watchdog {
         let (was_stuck, mut node) = (std::mem::take(&mut self.is_stuck), 0);
         for part in groups.parts() {
             let is_stuck = stuck_us >= part.agent.election_timeout_us;
-            part.shared.consensus.fitness.set_stuck(is_stuck);
+            part.shared.consensus.health.set_stuck(is_stuck);
             self.is_stuck |= is_stuck;
             node = part.shared.identity.id.0;
         }
-        let unfit = Unfit::Unresponsive;
+        let reason = Unfit::Unresponsive;
         if self.is_stuck && !was_stuck {
-            panic::log(|| tracing::warn!(node, "node unfit: {unfit}"));
+            panic::log(|| tracing::warn!(node, "node unfit: {reason}"));
         } else if was_stuck && !self.is_stuck {
             panic::log(|| tracing::info!(node, "consensus runs again"));
         }

@@ -40,8 +40,8 @@ const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
 const MAX_UNANSWERED_US: u64 = 100_000;
 /// The interval at which timeouts are checked and idle buffers released.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval at which a node that is about to be fit is checked, and a client that waits for the
-/// lookup of names.
+/// The interval at which a node that is about to be healthy is checked, and a client that waits for
+/// the lookup of names.
 const SETTLING_TICK: Duration = Duration::from_millis(10);
 /// The most new connections, and the most answers, in one turn.
 const TURN_ACCEPTS: usize = 8;

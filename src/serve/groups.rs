@@ -47,7 +47,7 @@ pub(super) struct Groups {
     last_serial: u64,
     /// The groups whose streams may lack the present status.
     pub(super) changed: Vec<u32>,
-    /// The groups with streams that are expected to be fit soon.
+    /// The groups with streams that are expected to be healthy soon.
     settling: BTreeSet<u32>,
 }
 

@@ -1,16 +1,16 @@
-//! The role that a node shows to its clients. It follows from the node's fitness, and clients
+//! The role that a node shows to its clients. It follows from the node's health, and clients
 //! leave a node whose role is below `Follower`.
 
 use ringraft_session::wire::Role;
 
 use crate::node::Node;
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 #[derive(Debug, Default)]
 pub(super) struct RoleJudge {
-    /// From when an unfit node is of no use. A stall has to outlast the timeout of a request.
+    /// From when an unhealthy node is of no use. A stall has to outlast the timeout of a request.
     useless_from_us: Option<u64>,
-    /// The node is expected to be fit soon, and no event will tell.
+    /// The node is expected to be healthy soon, and no event will tell.
     pub(super) is_settling: bool,
 }
 
@@ -19,12 +19,12 @@ impl RoleJudge {
         let (shared, leader) = (node.shared(), node.leader());
         let leads = leader == Some(shared.identity.id);
         // No other node serves while the leader catches up, or cannot commit.
-        let counts = |unfit: &Unfit| !leads || unfit.is_stall() && *unfit != Unfit::Commits;
-        let unfit = shared.fitness_at(now_us).err().filter(counts);
+        let counts = |reason: &Unfit| !leads || reason.is_stall() && *reason != Unfit::Commits;
+        let reason = shared.health_at(now_us).err().filter(counts);
         self.is_settling =
-            leader.is_some() && matches!(unfit, Some(Unfit::NoLeader | Unfit::CatchingUp));
-        self.useless_from_us = unfit.map(|unfit| {
-            let grace_us = u64::from(unfit.is_stall()) * shared.consensus.fitness.grace_us();
+            leader.is_some() && matches!(reason, Some(Unfit::NoLeader | Unfit::CatchingUp));
+        self.useless_from_us = reason.map(|reason| {
+            let grace_us = u64::from(reason.is_stall()) * shared.consensus.health.grace_us();
             self.useless_from_us
                 .unwrap_or(u64::MAX)
                 .min(now_us + grace_us)

@@ -97,7 +97,7 @@ fn outrun(cluster: &mut TestCluster, leader: NodeId, follower: NodeId) -> Index 
 }
 
 #[test]
-fn a_follower_becomes_fit_without_an_append() {
+fn a_follower_becomes_healthy_without_an_append() {
     let (mut cluster, leader, follower) = cluster(|it| it);
     let last = outrun(&mut cluster, leader, follower);
     let until_us = cluster.world.now_us + 1_000_000;

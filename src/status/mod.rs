@@ -12,7 +12,7 @@ use crate::error::Fault;
 use crate::life_cycle::advice;
 pub use crate::status::histogram::Histogram;
 use crate::types::{Index, Member, Members, NodeId, Term};
-pub use crate::unfit::Unfit;
+pub use crate::unhealthy::Unfit;
 
 /// The role of a node in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,8 @@ pub struct Status {
     /// ([`Builder::rest_after`](crate::Builder::rest_after)).
     #[doc(alias("quiesce", "quiescent"))]
     pub resting: bool,
-    /// Why the node cannot serve ([`Node::fitness`](crate::Node::fitness)); `None` if it can.
+    /// Why the node is unhealthy and cannot serve ([`Node::fitness`](crate::Node::fitness)); `None`
+    /// if it is healthy.
     pub unfit: Option<Unfit>,
     /// The first entry in its log.
     pub first: Index,
@@ -561,8 +562,9 @@ pub struct PeerStatus {
     /// may a learner become a voter. How far it is: [`matched`](Self::matched) of [`Status::last`],
     /// and the snapshot in flight in [`SnapshotStatus::sending`].
     pub caught_up: bool,
-    /// Whether it could lead right away: it answers, has caught up, its disk and its state machine
-    /// keep pace with the leader's, and its host is not [slow](Status::is_host_slow).
+    /// Whether it is healthy enough (*fit*) to lead right away: it answers, has caught up, its disk
+    /// and its state machine keep pace with the leader's, and its host is not
+    /// [slow](Status::is_host_slow).
     pub fit: bool,
     /// The bytes it last attached to its acknowledgements
     /// ([`Node::set_ack_metadata`](crate::Node::set_ack_metadata)).
@@ -698,7 +700,7 @@ impl fmt::Display for Status {
         if let Some(member) = self.version_held_back_by {
             write!(f, ", version held back by node {member}")?;
         }
-        if let Some(stall) = self.unfit.filter(|unfit| unfit.is_stall()) {
+        if let Some(stall) = self.unfit.filter(|reason| reason.is_stall()) {
             write!(f, ", stalled: {}", stall.name())?;
         }
         if let Some(exclusion) = &self.excluded {

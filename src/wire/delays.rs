@@ -1,4 +1,4 @@
-//! A follower's report of its delays to its leader (`raft/fitness.rs`).
+//! A follower's report of its delays to its leader (`raft/health.rs`).
 
 use crate::raft::Delays;
 use crate::wire::{Head, HeadError, exactly};

@@ -24,7 +24,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         sources: "src",
         order: &[
-            "lazy_deque types unfit",
+            "lazy_deque types unhealthy",
             "entry life_cycle::advice life_cycle::rules raft",
             "error",
             "util",

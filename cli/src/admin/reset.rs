@@ -169,10 +169,10 @@ impl<'a> Job<'a> {
         let (survivor, log) = match leader {
             Some((node, _)) => (node, None),
             None => {
-                let is_fit = |it: &GroupReport| it.is_member == Some(true) && !it.healing;
-                let fit = Vec::from_iter(replicas().filter(|(_, report)| is_fit(report)));
+                let is_usable = |it: &GroupReport| it.is_member == Some(true) && !it.healing;
+                let usable = Vec::from_iter(replicas().filter(|(_, report)| is_usable(report)));
                 let none = || refused("has no intact member left; restore it from a backup");
-                let (node, log) = most_recent(hosts, group, part, &fit)?.ok_or_else(none)?;
+                let (node, log) = most_recent(hosts, group, part, &usable)?.ok_or_else(none)?;
                 if !is_stuck(log, lost) {
                     let why = format!("group {group} is electing a leader. Nothing was changed");
                     return Err(AdminError::TimedOut(why));

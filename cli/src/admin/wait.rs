@@ -130,7 +130,7 @@ pub(super) fn check_member(
         return Err(format!("node {id} does not answer for group {group}"));
     };
     let is_heard = id == leader || is_caught_up(member, report);
-    match why_unfit(own, report, goal) {
+    match why_unreliable(own, report, goal) {
         None if is_heard => Ok(()),
         why => Err(format!("node {id} {}", why.unwrap_or(LACKS_LOG))),
     }
@@ -171,7 +171,7 @@ fn is_caught_up(member: &MemberReport, leader: &GroupReport) -> bool {
 const LACKS_LOG: &str = "does not have the log yet";
 
 /// Why the group cannot count on a member, by its own report.
-fn why_unfit(own: &GroupReport, leader: &GroupReport, goal: Goal) -> Option<&'static str> {
+fn why_unreliable(own: &GroupReport, leader: &GroupReport, goal: Goal) -> Option<&'static str> {
     let place = |report: &GroupReport| (report.founding.clone(), report.term, report.leader);
     if own.is_excluded {
         Some("is excluded: `ringraft admin status` says why")
@@ -222,7 +222,7 @@ mod tests {
         let mut leader = GroupReport::default();
         (leader.term, leader.leader, leader.applied) = (3, Some(1), 70);
         let goal = Goal { term: 3, index: 70 };
-        assert_eq!(why_unfit(&leader, &leader, goal), None);
+        assert_eq!(why_unreliable(&leader, &leader, goal), None);
         let changes: [fn(&mut GroupReport); 9] = [
             |own| own.applied = 69,
             |own| own.term = 2,
@@ -237,7 +237,7 @@ mod tests {
         for change in changes {
             let mut own = leader.clone();
             change(&mut own);
-            assert!(why_unfit(&own, &leader, goal).is_some(), "{own:?}");
+            assert!(why_unreliable(&own, &leader, goal).is_some(), "{own:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The health of a server: the one source for its probes, its answers to operators, and its
 //! admission of clients.
 //!
-//! It joins the node's fitness with the server's own measurements (`signs.rs`), which depend on no
+//! It joins the node's health with the server's own measurements (`signs.rs`), which depend on no
 //! thread of the node.
 
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::watchdog::Liveness;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unhealthy {
     /// Its node says so.
-    Unfit(Unfit),
+    Node(Unfit),
     /// No leader has confirmed its reports for longer than an election takes.
     Unconfirmed,
     /// Its state was last known to be current longer ago than a request may take.
@@ -28,7 +28,7 @@ pub enum Unhealthy {
 impl fmt::Display for Unhealthy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unfit(unfit) => unfit.fmt(f),
+            Self::Node(reason) => reason.fmt(f),
             Self::Unconfirmed => f.write_str("not confirmed: no leader answers this server"),
             Self::Stale => f.write_str("not caught up: this server may lack recent changes"),
         }
@@ -69,7 +69,7 @@ impl Health {
     /// # Errors
     /// The reason why it does not.
     pub fn check(&self) -> Result<(), Unhealthy> {
-        self.node.fitness().map_err(Unhealthy::Unfit)?;
+        self.node.fitness().map_err(Unhealthy::Node)?;
         let now_ms = self.measured.start.elapsed().as_millis() as u64;
         if self.measured.confirmed_until_ms.load(Relaxed) <= now_ms {
             Err(Unhealthy::Unconfirmed)

@@ -16,7 +16,7 @@ use ringraft::{Consistency, Node};
 
 use crate::answer::Answer;
 use crate::encoding::{Command as Entry, Read, SELF_CHECKS};
-use crate::members::{Command, unfit};
+use crate::members::{Command, change_refusal};
 use crate::own_node;
 use crate::reply::Reply;
 use crate::servers::Servers;
@@ -121,7 +121,7 @@ fn run_command(node: &Node, command: &Command) -> Reply {
         Ok(()) => Reply::Done,
         // That was this command, or one at the same time.
         Err(_) if was_removed_by(command, node) => Reply::Done,
-        Err(AdminError::Unfit(error)) => Reply::Error(unfit(&error)),
+        Err(AdminError::Unfit(error)) => Reply::Error(change_refusal(&error)),
         Err(error @ (AdminError::TimedOut(_) | AdminError::Unreachable(_))) => {
             Reply::Error(format!("TRYAGAIN {error}"))
         }

@@ -150,7 +150,7 @@ fn node_id(text: &str) -> Result<NodeId, String> {
 }
 
 /// The reply to a change that does not fit the members.
-pub fn unfit(error: &MemberChangeError) -> String {
+pub fn change_refusal(error: &MemberChangeError) -> String {
     match error {
         MemberChangeError::NotMember { node } => {
             format!("{NO_MEMBER} node {node} is not a member; RAFT MEMBERS lists them")

@@ -9,11 +9,11 @@ use ringraft::status::{Status, Unfit};
 /// longer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Whether the node is [fit](Node::fitness), and is not [recovering](Status::why_recovering): an
-/// orchestrator stops the next node once this one is ready. Blocks for less than a second.
+/// Whether the node is [healthy](Node::fitness), and is not [recovering](Status::why_recovering):
+/// an orchestrator stops the next node once this one is ready. Blocks for less than a second.
 ///
 /// It first waits for a round like that of a linearizable read, which gives an idle node work to be
-/// judged by. A fit node that is too far away or too busy to finish the round in time is ready.
+/// judged by. A healthy node that is too far away or too busy to finish the round in time is ready.
 ///
 /// # Errors
 /// The reason why the node is not ready.
@@ -41,7 +41,10 @@ pub fn readiness_after_round(node: &Node, has_caught_up: bool) -> Result<(), Str
     match status.unfit {
         // The round is more recent than the node's last sample.
         Some(Unfit::NoLeader | Unfit::CatchingUp) if has_caught_up => Ok(()),
-        Some(unfit) => Err(format!("{unfit} (applied up to entry {})", status.applied)),
+        Some(unhealthy) => Err(format!(
+            "{unhealthy} (applied up to entry {})",
+            status.applied
+        )),
         None if status.resting && !has_caught_up => {
             Err("consensus stalled: a read did not wake the quiescent group".into())
         }

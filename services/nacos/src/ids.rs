@@ -201,7 +201,7 @@ pub(crate) fn ask(addr: &str, guard: &Guard) -> Result<(Client, GroupReport), St
 }
 
 /// Whether a server's node can serve. One of an early release reports only its leader.
-pub(crate) fn is_fit(report: &GroupReport) -> bool {
+pub(crate) fn is_healthy(report: &GroupReport) -> bool {
     report.leader.is_some() && report.unfit.is_none()
 }
 

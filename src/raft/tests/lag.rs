@@ -117,7 +117,7 @@ impl Lagging {
                     is_program_stalled: true,
                     ..Sample::default()
                 };
-                core.check_fitness(now_us, sample);
+                core.check_health(now_us, sample);
                 if let Some((leader, delays)) = core.due_report() {
                     cluster
                         .input(leader.to_u64())
@@ -367,7 +367,7 @@ fn a_stalled_program_hands_over_under_any_lag_and_gets_nothing_back() {
 }
 
 #[test]
-fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
+fn a_voter_on_a_slow_host_is_no_healthy_successor() {
     let mut group = Lagging::new(config(), [0; 3]);
     let lags = Lags {
         own_us: 0,
@@ -375,8 +375,8 @@ fn a_voter_on_a_slow_host_is_not_fit_to_lead() {
         slow: vec![NodeId(2)],
     };
     group.cluster.input(1).0.set_lags(Some(Arc::new(lags)));
-    let is_fit = [2, 3].map(|id| group.core(1).is_fit_to_lead(node_id(id)));
-    assert_eq!(is_fit, [false, true]);
+    let is_healthy = [2, 3].map(|id| group.core(1).is_healthy_successor(node_id(id)));
+    assert_eq!(is_healthy, [false, true]);
 }
 
 /// A vote request of node 3 for term 2, whose log ends at `last_index` of term 1.

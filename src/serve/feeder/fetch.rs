@@ -43,7 +43,7 @@ pub(super) struct OpenFetch {
     /// Its position moves past the batches without a wanted item.
     fetch: Fetch,
     subscription: Option<Subscription>,
-    /// The value of the answer: the commit index at the first step in which the node was fit.
+    /// The value of the answer: the commit index at the first step in which the node was healthy.
     committed: Option<Index>,
     pub(super) deadline: Instant,
 }

@@ -291,7 +291,7 @@ impl Testbed<'_> {
         let has_ended = self.run_until(SLOWNESS_END_US, |testbed| {
             let status = |at| testbed.process(at).node.status();
             let shuns = |at: &Replica| status(*at).peers.iter().any(|it| it.id == id && !it.fit);
-            // A node whose last write has stalled is not fit for that reason.
+            // A node whose last write has stalled is no healthy successor for that reason.
             let is_shunned = cause == Cause::StateMachines
                 && nodes.iter().filter(|at| testbed.leads(**at)).any(shuns);
             !status(Replica { host, group }).is_host_slow && !is_shunned

@@ -12,8 +12,8 @@
 //! | `server.rs`, `machine.rs` | the speed of a server's disk, and its state machine |
 //! | `clients.rs` | the load, and its answers |
 //! | `actions.rs` | the steps that scenarios consist of |
-//! | `checks.rs`, `fitness.rs` | the promises, and the checks that scenarios share |
-//! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unfit nodes |
+//! | `checks.rs`, `health.rs` | the promises, and the checks that scenarios share |
+//! | `goals.rs`, `promises.rs` | scenarios that measure a rate or a time; those with unhealthy nodes |
 //! | `leaders.rs`, `slowness.rs` | the scenarios about who leads; when a host has to report itself as slow |
 //! | `space.rs`, `bulk_time.rs` | scenarios whose disks have a size, and the time of their bulk I/O |
 //! | `many_groups/` | hosts whose groups share a volume, a disk's queue and a CPU budget |
@@ -24,8 +24,8 @@ mod actions;
 mod bulk_time;
 mod checks;
 mod clients;
-mod fitness;
 mod goals;
+mod health;
 mod leaders;
 mod machine;
 mod many_groups;
@@ -287,7 +287,7 @@ impl EventLoop for Testbed<'_> {
             if self.trace.listens() {
                 self.trace_second();
             }
-            self.check_fitness()?;
+            self.check_health()?;
         }
         Ok(true)
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::sim::capacity::actions::{FAULTS, Fault, LIGHT_INTERVAL_US};
 use crate::sim::capacity::checks::{CHOOSES_WELL, COMMITS, RECOVERS};
-use crate::sim::capacity::fitness::ADMIT_US;
+use crate::sim::capacity::health::ADMIT_US;
 use crate::sim::capacity::{ELECTION_US, LEADER, SECOND_US, Testbed};
 use crate::sim::event_loop::EventLoop;
 use crate::sim::invariants::{CheckResult, violation};
@@ -126,7 +126,7 @@ impl Testbed<'_> {
         self.run_for(NOTICE_US + 10 * round_trip_us)?;
         let since_us = self.now_us;
         self.run_for(ADMIT_US - NOTICE_US)?;
-        self.check_unfit(hung)?;
+        self.check_unhealthy(hung)?;
         self.run_for(2 * SECOND_US)?;
         if hung.len() < working.len() {
             self.check_pauses(COMMITS, &working, since_us, ELECTION_US)?;

@@ -156,9 +156,9 @@ impl Nodes {
     ) {
         self.all.push(ScheduledNode {
             process,
-            fit_since_us: None,
+            healthy_since_us: None,
             missed: 0,
-            serving_unfit_since_us: None,
+            serving_unhealthy_since_us: None,
             false_alarms: 0,
             directory,
             bulk_time,
@@ -197,12 +197,12 @@ impl OpenGroups for Nodes {
 
 pub(super) struct ScheduledNode {
     pub(super) process: Process,
-    /// The first of the consecutive checks at which it was fit.
-    pub(super) fit_since_us: Option<u64>,
-    /// The commit index at the end of the last fault before it was seen fit.
+    /// The first of the consecutive checks at which it was healthy.
+    pub(super) healthy_since_us: Option<u64>,
+    /// The commit index at the end of the last fault before it was seen healthy.
     pub(super) missed: u64,
-    /// The first of the consecutive checks at which it was unfit although it served.
-    pub(super) serving_unfit_since_us: Option<u64>,
+    /// The first of the consecutive checks at which it was unhealthy although it served.
+    pub(super) serving_unhealthy_since_us: Option<u64>,
     /// The number of later ones at which its answers disproved its reason.
     pub(super) false_alarms: u32,
     directory: Memory,

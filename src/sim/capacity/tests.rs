@@ -93,12 +93,12 @@ fn a_removal_waits_for_a_voter_that_hangs_or_catches_up() {
 }
 
 #[test]
-fn a_leader_whose_state_machine_hangs_is_unfit_and_hands_over() {
+fn a_leader_whose_state_machine_hangs_is_unhealthy_and_hands_over() {
     passes(8, &["n1 begins fault: state machine hangs"]);
 }
 
 #[test]
-fn a_state_machine_that_works_off_its_backlog_is_fit_when_it_serves_again() {
+fn a_state_machine_that_works_off_its_backlog_is_healthy_when_it_serves_again() {
     passes(
         396_828_599,
         &["n1 ends fault: state machine hangs", "takes 8000 us"],
@@ -106,7 +106,7 @@ fn a_state_machine_that_works_off_its_backlog_is_fit_when_it_serves_again() {
 }
 
 #[test]
-fn no_node_is_fit_while_the_disks_of_a_majority_hang() {
+fn no_node_is_healthy_while_the_disks_of_a_majority_hang() {
     passes(
         28,
         &["hosts: 3", "n1 begins fault: disk", "n2 begins fault: disk"],
@@ -114,7 +114,7 @@ fn no_node_is_fit_while_the_disks_of_a_majority_hang() {
 }
 
 #[test]
-fn a_node_that_returns_after_a_cut_is_unfit_until_it_has_caught_up() {
+fn a_node_that_returns_after_a_cut_is_unhealthy_until_it_has_caught_up() {
     passes(
         479_196_719,
         &["n2 ends fault: cut off", "n1 begins fault: crash"],

@@ -359,8 +359,8 @@ impl World<'_> {
             && self.nodes.of_group(group).enumerate().all(is_told)
     }
 
-    /// No request is open, every rejoining node is healed, and all intact nodes are fit and have
-    /// applied the same entries.
+    /// No request is open, every rejoining node is healed, and all intact nodes are healthy and
+    /// have applied the same entries.
     fn is_settled(&self, group: usize) -> bool {
         let (clients, reference) = (&self.groups[group].clients, &self.groups[group].reference);
         // Queries through the log may follow the last entry of the reference history.
@@ -368,7 +368,7 @@ impl World<'_> {
         let has_applied = |node: &SimNode| {
             let process = node.process.as_ref();
             process.is_some_and(|own| {
-                own.shared.watermarks.applied.get() == committed && own.shared.fitness().is_ok()
+                own.shared.watermarks.applied.get() == committed && own.shared.health().is_ok()
             })
         };
         let must_rejoin = self.groups[group].raft.members.has_initial_members();

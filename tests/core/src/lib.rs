@@ -16,5 +16,5 @@ mod lazy_deque;
 mod raft;
 #[path = "../../../src/types.rs"]
 mod types;
-#[path = "../../../src/unfit.rs"]
-mod unfit;
+#[path = "../../../src/unhealthy.rs"]
+mod unhealthy;

@@ -8,7 +8,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::App;
-use crate::ids::{PEER_TIMEOUT, ask, is_fit};
+use crate::ids::{PEER_TIMEOUT, ask, is_healthy};
 
 /// The result of a survey counts for this time, however many clients ask.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -29,27 +29,27 @@ struct Survey {
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     id: NodeId,
-    is_fit: bool,
+    is_healthy: bool,
     applied: Index,
 }
 
 impl App {
-    /// The other members whose nodes are fit. A distant one may not answer in time, so the leader
-    /// then goes by its heartbeats.
-    pub(crate) async fn fit_peers(&self) -> Vec<NodeId> {
+    /// The other members whose nodes are healthy. A distant one may not answer in time, so the
+    /// leader then goes by its heartbeats.
+    pub(crate) async fn healthy_peers(&self) -> Vec<NodeId> {
         let answers = self.survey().await;
         let mut heard = self.node.status().peers;
         heard.retain(|peer| peer.active && answers.iter().all(|it| it.id != peer.id));
-        let fit = answers.iter().filter(|it| it.is_fit).map(|it| it.id);
-        fit.chain(heard.iter().map(|peer| peer.id)).collect()
+        let healthy = answers.iter().filter(|it| it.is_healthy).map(|it| it.id);
+        healthy.chain(heard.iter().map(|peer| peer.id)).collect()
     }
 
     /// Never true on the most advanced server, so one answers reads even if all are stale.
-    pub(crate) async fn has_fit_peer_ahead(&self) -> bool {
+    pub(crate) async fn has_healthy_peer_ahead(&self) -> bool {
         let answers = self.survey().await;
         answers
             .iter()
-            .any(|it| it.is_fit && self.node.applied() < it.applied)
+            .any(|it| it.is_healthy && self.node.applied() < it.applied)
     }
 
     async fn survey(&self) -> Vec<Answer> {
@@ -70,7 +70,7 @@ impl App {
                     let (_, report) = timeout(PEER_TIMEOUT, answers).await.ok()?.ok()??;
                     Some(Answer {
                         id,
-                        is_fit: is_fit(&report),
+                        is_healthy: is_healthy(&report),
                         applied: report.applied,
                     })
                 });

@@ -4,7 +4,7 @@
 //! acknowledged before. Until it has caught up it does not answer from its state: clients would
 //! take a configuration for removed, or forget the instances of a service. The same holds while it
 //! is not a member: it waits to join, was removed, or is excluded. It also holds for a stale server
-//! while another one is fit (`tasks/staleness.rs`).
+//! while another one is healthy (`tasks/staleness.rs`).
 //!
 //! Beside Nacos's database, a cluster that has not got its first configurations answers no client
 //! about them, for the same reason.
@@ -26,7 +26,7 @@ pub(crate) struct Readiness {
     pub(crate) is_ready: AtomicBool,
     pub(crate) has_caught_up: Notify,
     /// Known only while this server is stale.
-    pub(crate) has_fit_peer: AtomicBool,
+    pub(crate) has_healthy_peer: AtomicBool,
     /// Whether the port for gRPC is open. Without it the server answers by HTTP, and tells probes
     /// that it is not ready.
     pub(crate) serves_grpc: AtomicBool,
@@ -46,7 +46,7 @@ impl App {
     }
 
     pub(crate) fn is_superseded(&self) -> bool {
-        self.readiness.has_fit_peer.load(Ordering::Relaxed) && self.health.is_stale()
+        self.readiness.has_healthy_peer.load(Ordering::Relaxed) && self.health.is_stale()
     }
 
     /// Whether this server may call itself "up".

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::app::App;
 use crate::error::Refusal;
-use crate::ids::{GROUP, PEER_TIMEOUT, ask, is_fit};
+use crate::ids::{GROUP, PEER_TIMEOUT, ask, is_healthy};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -54,7 +54,7 @@ struct ServerState {
 
 impl Server {
     fn is(&mut self, report: GroupReport) {
-        self.is_up = is_fit(&report);
+        self.is_up = is_healthy(&report);
         let healing = "It has lost a part of its log, and fetches it from the others.";
         let mut problems = report.problems.into_iter();
         self.problem = problems

@@ -14,7 +14,7 @@ use crate::app::App;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the server checks whether it is still a member.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A fraction of the time between two samples of the node's fitness.
+/// A fraction of the time between two samples of the node's health.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Lets the server answer each time that it is a member and has caught up. Runs as long as the
@@ -30,13 +30,13 @@ pub(crate) async fn keep(app: Arc<App>) {
                 continue;
             }
         }
-        // The node samples its fitness. A server that answers must not call itself down meanwhile.
-        let is_fit = async {
+        // The node samples its health. A server that answers must not call itself down meanwhile.
+        let is_healthy = async {
             while app.health.check().is_err() {
                 sleep(HEALTH_CHECK_INTERVAL).await;
             }
         };
-        drop(timeout(RETRY_INTERVAL, is_fit).await);
+        drop(timeout(RETRY_INTERVAL, is_healthy).await);
         app.readiness.is_ready.store(true, Ordering::Release);
         app.readiness.has_caught_up.notify_waiters();
         if let Err(refusal) = app.as_imported() {

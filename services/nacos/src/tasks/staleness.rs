@@ -1,8 +1,8 @@
 //! Sends clients away from a server that is stale, or whose reports no leader confirms.
 //!
-//! If a fit server is ahead of it, a stale one is *superseded*, and refuses all clients. Otherwise
-//! it may be cut off, or the best that is left. It then answers reads, and closes each connection
-//! of gRPC after a while, so that its client tries the others.
+//! If a healthy server is ahead of it, a stale one is *superseded*, and refuses all clients.
+//! Otherwise it may be cut off, or the best that is left. It then answers reads, and closes each
+//! connection of gRPC after a while, so that its client tries the others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,15 +38,15 @@ pub(super) async fn send_away(app: Arc<App>) {
         if is_stale {
             app.shared.listeners.send_away();
         }
-        let has_fit_peer = is_stale && app.has_fit_peer_ahead().await;
+        let has_healthy_peer = is_stale && app.has_healthy_peer_ahead().await;
         app.readiness
-            .has_fit_peer
-            .store(has_fit_peer, Ordering::Relaxed);
+            .has_healthy_peer
+            .store(has_healthy_peer, Ordering::Relaxed);
         if !app.health.is_stale() && now < renewed + MAX_STAY {
             continue;
         }
         for connection in app.connections.all() {
-            if has_fit_peer || connection.opened.elapsed() > MAX_STAY {
+            if has_healthy_peer || connection.opened.elapsed() > MAX_STAY {
                 common::clients::cut_off(connection.peer, "this server is stale");
                 connection.end(Ending::SentAway);
             }

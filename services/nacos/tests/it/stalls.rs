@@ -70,7 +70,7 @@ fn until_stale(servers: &Servers, at: usize) {
 }
 
 #[test]
-fn a_stale_server_sends_its_clients_to_the_fit_ones() {
+fn a_stale_server_sends_its_clients_to_the_healthy_ones() {
     let servers = start(3);
     let leader = servers.leader();
     let sick = (leader + 1) % 3;
@@ -97,7 +97,7 @@ fn a_stale_server_sends_its_clients_to_the_fit_ones() {
 }
 
 #[test]
-fn without_a_fit_server_clients_can_read_and_a_paused_server_keeps_its_own() {
+fn without_a_healthy_server_clients_can_read_and_a_paused_server_keeps_its_own() {
     let (mut servers, paused) = (start(2), start(2));
     register(&servers, 0);
     let (kept, sent_away) = (connect(&paused, 0), connect(&servers, 0));

@@ -9,7 +9,7 @@ pub(crate) mod commit_bound;
 pub(crate) mod digests;
 pub(crate) mod exports;
 pub(crate) mod failures;
-pub(crate) mod fitness;
+pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod identity;
 pub(crate) mod intake;
@@ -67,7 +67,7 @@ use crate::request::table::Table;
 use crate::state_machine::StateMachine;
 use crate::status::{Repairs, Role};
 use crate::types::{Index, NodeId, Term};
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 use crate::util::clock::{Clock, micros};
 use crate::util::panic;
 
@@ -302,26 +302,27 @@ impl Shared {
     }
 
     /// Whether this node can serve. Takes no lock.
-    pub(crate) fn fitness(&self) -> Result<(), Unfit> {
-        self.fitness_at(self.clock.now_us())
+    pub(crate) fn health(&self) -> Result<(), Unfit> {
+        self.health_at(self.clock.now_us())
     }
 
-    pub(crate) fn fitness_at(&self, now_us: u64) -> Result<(), Unfit> {
-        match self.consensus.fitness.get(now_us) {
+    pub(crate) fn health_at(&self, now_us: u64) -> Result<(), Unfit> {
+        match self.consensus.health.get(now_us) {
             _ if self.is_stopping() || self.is_out() => Err(Unfit::Stopped),
             _ if !self.life_cycle.flags().is_member => Err(Unfit::NotMember),
-            Some(unfit) if unfit.is_stall() => Err(unfit),
+            Some(reason) if reason.is_stall() => Err(reason),
             _ if self.consensus.is_healing() => Err(Unfit::Recovering),
-            Some(unfit) => Err(unfit),
+            Some(reason) => Err(reason),
             None if self.leader().is_none() => Err(Unfit::NoLeader),
             None if self.awaits_snapshot() => Err(Unfit::CatchingUp),
             None => Ok(()),
         }
     }
 
-    /// Whether this node could serve as the leader right away: it is fit, and has applied `index`.
+    /// Whether this node could serve as the leader right away: it is healthy, and has applied
+    /// `index`.
     pub(crate) fn is_ready_to_lead(&self, index: Index) -> bool {
-        !self.host.is_slow() && self.fitness().is_ok() && self.watermarks.applied.get() >= index
+        !self.host.is_slow() && self.health().is_ok() && self.watermarks.applied.get() >= index
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -11,7 +11,7 @@ use crate::event::EventLog;
 use crate::flow::links::context::Context;
 use crate::flow::links::peer_levels::PeerLevels;
 use crate::flow::links::shared::commit_bound::{Bound, CommitBound};
-use crate::flow::links::shared::fitness::PublishedFitness;
+use crate::flow::links::shared::health::PublishedHealth;
 use crate::flow::links::shared::role::PublishedRole;
 use crate::flow::links::shared::versions::Versions;
 use crate::flow::links::writers::{ApplyWriter, ConsensusWriter, NetworkWriter, TransferWriter};
@@ -22,7 +22,7 @@ use crate::types::{Index, NodeId, Term};
 #[derive(Debug)]
 pub(crate) struct ConsensusCells {
     role: PublishedRole,
-    pub(crate) fitness: PublishedFitness,
+    pub(crate) health: PublishedHealth,
     pub(crate) events: Arc<EventLog>,
     commit_bound: CommitBound,
     /// Log time less the monotonic clock, wrapping; 0 while it is unknown.
@@ -37,7 +37,7 @@ impl ConsensusCells {
     pub(super) fn new(config: &GroupConfig, role: PublishedRole, events: Arc<EventLog>) -> Self {
         Self {
             role,
-            fitness: PublishedFitness::new(config),
+            health: PublishedHealth::new(config),
             events,
             commit_bound: CommitBound::default(),
             log_offset_us: AtomicU64::new(0),

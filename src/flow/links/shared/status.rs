@@ -132,7 +132,7 @@ impl Shared {
                     .or_else(|| self.report.failures.text(committed)),
                 ..self.report.snapshots().clone()
             },
-            unfit: self.fitness().err(),
+            unfit: self.health().err(),
             healing: self.consensus.is_healing(),
             removed: self.consensus.is_removed(),
             excluded: self.report.exclusion().cloned(),

@@ -320,7 +320,7 @@ fn check_description(item: &Item) -> Result<(), Refusal> {
 
 /// Moves the files that can be no configurations to the skipped ones, so that they do not keep the
 /// others from being imported.
-fn skip_unfit(unpacked: &mut Unpacked, namespace: &str) {
+fn skip_invalid(unpacked: &mut Unpacked, namespace: &str) {
     for item in std::mem::take(&mut unpacked.items) {
         let key = checks::named(namespace, &item.group, &item.data_id);
         let checked = key.and_then(|key| checks::lengths(&key));
@@ -353,7 +353,7 @@ pub(super) async fn import(app: &App, parameters: Parameters) -> Result<Response
         Err(Damage::Refused(refusal)) => return Err(refusal),
         Err(Damage::Metadata) => return Failed::Metadata.answer(parameters.style),
     };
-    skip_unfit(&mut unpacked, &namespace);
+    skip_invalid(&mut unpacked, &namespace);
     // The console repeats an import only for the conflicts that its user has seen.
     if let Some(keys) = parameters
         .get("keys")

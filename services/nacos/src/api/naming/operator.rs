@@ -163,7 +163,7 @@ pub(crate) struct Server {
 }
 
 pub(crate) async fn list_servers(app: &App, only_healthy: bool) -> Vec<Server> {
-    describe_servers(app, app.fit_peers().await, only_healthy)
+    describe_servers(app, app.healthy_peers().await, only_healthy)
 }
 
 /// `up` has the other servers that are up.

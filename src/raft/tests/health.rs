@@ -1,4 +1,4 @@
-//! Fitness, in a group whose disks, links and state machines take time.
+//! Health, in a group whose disks, links and state machines take time.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,7 +6,7 @@ use super::cluster::{Cluster, Envelope, config};
 use crate::raft::tests::{ids, node_id};
 use crate::raft::{ChangeRefused, CoreConfig, Membership, Sample};
 use crate::types::NodeId;
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 /// The election timeout of [`config`].
 const TIMEOUT_US: u64 = 100_000;
@@ -170,7 +170,7 @@ impl Machine {
             ..Sample::default()
         };
         cluster.call(id, |core, now_us, _| {
-            self.diagnosis = core.check_fitness(now_us, sample)
+            self.diagnosis = core.check_health(now_us, sample)
         });
         if cluster.node(id).core().needs_read_index() {
             self.reads += 1;
@@ -196,7 +196,7 @@ const PARTS: [(SetTime, Unfit); 2] = [
 type SetTime = fn(&mut Machine, u64);
 
 #[test]
-fn a_healthy_group_reports_nothing_and_is_fit_while_quiescent() {
+fn a_working_group_reports_nothing_and_is_healthy_while_quiescent() {
     let mut group = Group::new(&[]);
     group.has_load = false;
     group.run(30);
@@ -324,7 +324,7 @@ fn two_hung_disks_stall_the_commits_and_move_no_leadership() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_is_fit_once_it_has_applied_the_log() {
+fn a_node_that_was_cut_off_is_healthy_once_it_has_applied_the_log() {
     let mut group = Group::new(&[]);
     group.cluster.isolated.insert(3);
     group.cluster.peer_down(1, 3);
@@ -364,7 +364,7 @@ fn with_compacted_log(steps_away: usize) -> Group {
 }
 
 #[test]
-fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
+fn a_node_that_catches_up_by_a_snapshot_alone_becomes_healthy() {
     let mut group = with_compacted_log(50);
     group.set(&[3], |it| it.link_us = TIMEOUT_US / 4);
     group.install_snapshot();
@@ -374,7 +374,7 @@ fn a_node_that_catches_up_by_a_snapshot_alone_becomes_fit() {
 }
 
 #[test]
-fn a_commit_index_from_before_a_snapshot_does_not_make_a_node_fit() {
+fn a_commit_index_from_before_a_snapshot_does_not_make_a_node_healthy() {
     let mut group = with_compacted_log(50);
     group.run(3);
     assert_eq!(group.machines[&3].reads, 1);
@@ -433,7 +433,7 @@ fn a_near_voter_with_a_slow_disk_is_not_the_successor() {
 }
 
 #[test]
-fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead_for_a_while() {
+fn a_voter_whose_last_write_was_a_stall_is_no_healthy_successor_for_a_while() {
     let mut group = Group::new(&[(2, 9)]);
     group.set(&[2], |it| it.flush_us = 5 * TIMEOUT_US);
     group.run(6);
@@ -443,7 +443,7 @@ fn a_voter_whose_last_write_was_a_stall_is_not_fit_to_lead_for_a_while() {
     }
     group.run(1);
     let core = group.cluster.node(1).core();
-    assert!(!core.is_fit_to_lead(NodeId(2)) && core.is_fit_to_lead(NodeId(3)));
+    assert!(!core.is_healthy_successor(NodeId(2)) && core.is_healthy_successor(NodeId(3)));
     group.set(&[2], |it| it.flush_us = 0);
     group.run(25);
     assert_eq!(
@@ -522,10 +522,10 @@ fn a_node_that_was_suspended_has_to_catch_up() {
     group.cluster.persist(3, writes);
     let (core, now_us, _) = group.cluster.input(3);
     let now_us = now_us + 20 * TIMEOUT_US;
-    core.check_fitness(now_us, Sample::default());
+    core.check_health(now_us, Sample::default());
     assert!(core.accept_leader(NodeId(1), 1));
     assert_eq!(
-        core.check_fitness(now_us, Sample::default()),
+        core.check_health(now_us, Sample::default()),
         Some(Unfit::CatchingUp)
     );
 }

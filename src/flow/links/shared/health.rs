@@ -1,17 +1,17 @@
-//! The node's fitness, as last determined by the consensus stage (`raft/fitness.rs`).
+//! The node's health, as last determined by the consensus stage (`raft/health.rs`).
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use crate::config::group::GroupConfig;
 use crate::flow::links::writers::ConsensusWriter;
 use crate::raft::LIMIT_TIMEOUTS;
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
-/// Stands for a fit node, among the positions in [`Unfit::ALL`].
-const FIT: u8 = u8::MAX;
+/// Stands for a healthy node, among the positions in [`Unfit::ALL`].
+const HEALTHY: u8 = u8::MAX;
 
 #[derive(Debug)]
-pub(crate) struct PublishedFitness {
+pub(crate) struct PublishedHealth {
     diagnosis: AtomicU8,
     /// A consensus stage that has not renewed the diagnosis by this time is blocked.
     expires_us: AtomicU64,
@@ -22,7 +22,7 @@ pub(crate) struct PublishedFitness {
     grace_ms: u32,
 }
 
-impl PublishedFitness {
+impl PublishedHealth {
     pub(crate) fn new(config: &GroupConfig) -> Self {
         let limit = config.election_timeout * LIMIT_TIMEOUTS as u32;
         let grace = config.proposal_timeout.saturating_sub(limit);
@@ -42,7 +42,7 @@ impl PublishedFitness {
 
     pub(crate) fn set(&self, _: &ConsensusWriter, diagnosis: Option<Unfit>, expires_us: u64) {
         self.diagnosis
-            .store(diagnosis.map_or(FIT, |it| it as u8), Ordering::Relaxed);
+            .store(diagnosis.map_or(HEALTHY, |it| it as u8), Ordering::Relaxed);
         self.expires_us.store(expires_us, Ordering::Release);
     }
 
@@ -77,14 +77,14 @@ mod tests {
     #[test]
     fn a_stall_is_borne_until_requests_time_out() {
         let mut config = GroupConfig::new(0, Vec::new());
-        assert_eq!(PublishedFitness::new(&config).grace_us(), 0);
+        assert_eq!(PublishedHealth::new(&config).grace_us(), 0);
         config.proposal_timeout = std::time::Duration::from_secs(60);
-        assert_eq!(PublishedFitness::new(&config).grace_us(), 50_000_000);
+        assert_eq!(PublishedHealth::new(&config).grace_us(), 50_000_000);
     }
 
     #[test]
     fn every_diagnosis_holds_until_it_expires() {
-        let published = PublishedFitness::new(&GroupConfig::new(0, Vec::new()));
+        let published = PublishedHealth::new(&GroupConfig::new(0, Vec::new()));
         for diagnosis in Unfit::ALL.iter().copied().map(Some).chain([None]) {
             published.set(&ConsensusWriter::default(), diagnosis, 10);
             assert_eq!(published.get(9), diagnosis);

@@ -1,4 +1,4 @@
-//! Fitness: a node that answers and does not work says so, and does not lead.
+//! Health: a node that answers and does not work says so, and does not lead.
 
 use std::process::Command;
 
@@ -14,11 +14,11 @@ fn quiescent_group() -> Rig {
             .election_timeout(Duration::from_millis(400))
             .rest_after(Duration::from_secs(1))
     });
-    until_fit_and_quiescent(&three);
+    until_healthy_and_quiescent(&three);
     three
 }
 
-fn until_fit_and_quiescent(three: &Rig) {
+fn until_healthy_and_quiescent(three: &Rig) {
     until("all are fit and quiescent", || {
         three
             .nodes
@@ -60,7 +60,7 @@ fn a_leader_whose_state_machine_hangs_hands_over_and_is_named() {
     let line = format!("node {node} group 0: state machine stalled");
     assert!(!is_sound && text.contains(&line), "{text}");
     gate.open();
-    until_fit_and_quiescent(&three);
+    until_healthy_and_quiescent(&three);
     until("the tool calls it sound", || admin_status(other).0);
 }
 
@@ -106,7 +106,7 @@ fn a_node_whose_program_is_stalled_does_not_lead_until_that_ends() {
 }
 
 #[test]
-fn a_sole_voter_leads_on_and_is_unfit_while_its_state_machine_hangs() {
+fn a_sole_voter_leads_on_and_is_unhealthy_while_its_state_machine_hangs() {
     for (threads, reason) in [
         (Threads::SeparateApply, Unfit::StateMachine),
         (Threads::Shared, Unfit::Unresponsive),
@@ -161,7 +161,7 @@ fn another_thread_notices_that_the_thread_of_consensus_is_stuck() {
 
 #[test]
 fn a_stuck_thread_of_consensus_is_logged_in_every_layout() {
-    crate::in_its_own_process("api::fitness::consensus_is_stuck_in_the_global_subscriber");
+    crate::in_its_own_process("api::health::consensus_is_stuck_in_the_global_subscriber");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Takes samples of the other stages' progress for the core (`raft/fitness.rs`), and passes its
+//! Takes samples of the other stages' progress for the core (`raft/health.rs`), and passes its
 //! diagnosis on: to the node's handles, to the leader, and to the log.
 //!
-//! Samples of a fit node are taken in turns that heartbeats cause anyway.
+//! Samples of a healthy node are taken in turns that heartbeats cause anyway.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::flow::consensus::Engine;
 use crate::flow::links::rings::BulkMessage;
 use crate::raft::{Core, Sample};
 use crate::types::Index;
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 /// The longest pause between the samples of a busy node, and so the delay until the node is known
 /// to have caught up.
@@ -22,7 +22,7 @@ const COUNTED_CALLS: u64 = 8;
 /// The position of the ring `apply` in `Shared::rings`.
 const APPLY_RING: usize = 7;
 
-/// A warning about the node's fitness.
+/// A warning about the node's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Warning {
     Stall(Unfit),
@@ -92,7 +92,7 @@ impl Engine {
         let is_quiescent = self.core.is_quiescent();
         now_us >= self.sampler.due_us
             || self.sampler.was_quiescent != is_quiescent
-            || is_quiescent && self.shared.consensus.fitness.is_program_stalled()
+            || is_quiescent && self.shared.consensus.health.is_program_stalled()
     }
 
     #[cold]
@@ -106,7 +106,7 @@ impl Engine {
             reads_taken: ring.sent().saturating_sub(ring.depth() as u64),
             awaits_snapshot: self.shared.awaits_snapshot(),
             has_disk_progress: self.sampler.segment_wait.take_progress(),
-            is_program_stalled: self.shared.consensus.fitness.is_program_stalled(),
+            is_program_stalled: self.shared.consensus.health.is_program_stalled(),
         };
         if self.sampler.applied != sample.applied {
             self.sampler.applied = sample.applied;
@@ -114,9 +114,9 @@ impl Engine {
         }
         // Only a quiescent node decides something here: it may wake.
         let diagnosis = if self.core.is_quiescent() {
-            self.step(now_us, |core, _| core.check_fitness(now_us, sample))
+            self.step(now_us, |core, _| core.check_health(now_us, sample))
         } else {
-            self.core.update(|core| core.check_fitness(now_us, sample))
+            self.core.update(|core| core.check_health(now_us, sample))
         };
         let is_quiescent = self.core.is_quiescent();
         if !sample.awaits_snapshot
@@ -137,9 +137,9 @@ impl Engine {
         let expires_us = if is_quiescent || self.core.leader().is_none() {
             u64::MAX
         } else {
-            now_us + self.core.fitness_limit_us()
+            now_us + self.core.health_limit_us()
         };
-        let published = &self.shared.consensus.fitness;
+        let published = &self.shared.consensus.health;
         published.set(&self.writer, diagnosis, expires_us);
         if is_quiescent && !self.sampler.was_quiescent {
             self.publisher.expedite_peers(); // This copy stays while the group is quiescent.
@@ -148,10 +148,10 @@ impl Engine {
         self.sampler.diagnosis = diagnosis;
         self.sampler.needs_read_index = self.core.needs_read_index();
         self.sampler.was_quiescent = is_quiescent;
-        self.log_fitness(now_us, sample.is_program_stalled);
+        self.log_health(now_us, sample.is_program_stalled);
     }
 
-    fn log_fitness(&mut self, now_us: u64, is_program_stalled: bool) {
+    fn log_health(&mut self, now_us: u64, is_program_stalled: bool) {
         let (node, group) = self.shared.ids();
         if let Some(stalled) = self.core.update(Core::take_hand_over).map(Unfit::name) {
             tracing::warn!(
@@ -162,8 +162,8 @@ impl Engine {
             );
         }
         let idle_us = now_us.saturating_sub(self.sampler.applied_us);
-        let limit_us = self.core.fitness_limit_us();
-        match self.shared.fitness_at(now_us) {
+        let limit_us = self.core.health_limit_us();
+        match self.shared.health_at(now_us) {
             Err(Unfit::StateMachine) if idle_us < limit_us && !is_program_stalled => {
                 // After a longer pause, the next samples show whether the state machine hangs.
                 let has_progress = idle_us < limit_us / 2;
@@ -179,11 +179,11 @@ impl Engine {
                     );
                 }
             }
-            Err(unfit)
-                if unfit.is_stall() && self.sampler.logged != Some(Warning::Stall(unfit)) =>
+            Err(reason)
+                if reason.is_stall() && self.sampler.logged != Some(Warning::Stall(reason)) =>
             {
-                self.sampler.logged = Some(Warning::Stall(unfit));
-                tracing::warn!(node, group, "node unfit: {unfit}");
+                self.sampler.logged = Some(Warning::Stall(reason));
+                tracing::warn!(node, group, "node unfit: {reason}");
             }
             Ok(()) if self.sampler.logged.is_some() => {
                 self.sampler.logged = None;

@@ -1,4 +1,4 @@
-//! Fitness: whether a node does its work, and not only answers. Not in the paper.
+//! Health: whether a node does its work, and not only answers. Not in the paper.
 //!
 //! The measure is how long work has waited for the disk and for the state machine ([`Delays`]). The
 //! caller takes a sample about twice per heartbeat, so an entry costs nothing.
@@ -19,7 +19,7 @@
 use crate::raft::Core;
 use crate::raft::election::MAX_DOUBLINGS;
 use crate::types::NodeId;
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 /// Work may wait for this many election timeouts. With the defaults a request times out then, and a
 /// vote of several flushes of two seconds still fits.
@@ -162,7 +162,7 @@ struct Waits {
 
 /// A node's measurements of itself.
 #[derive(Debug, Default)]
-pub(super) struct Fitness {
+pub(super) struct Health {
     /// `None` on a quiescent node, and until the next wait begins.
     waits: Option<Box<Waits>>,
     applied: u64,
@@ -184,7 +184,7 @@ pub(super) struct Fitness {
     reported: (bool, bool),
 }
 
-impl Fitness {
+impl Health {
     fn set_waits(&mut self, waits: Waits) {
         if self.waits.is_some() || waits != Waits::default() {
             **self.waits.get_or_insert_default() = waits;
@@ -237,22 +237,22 @@ impl Stopwatch {
 }
 
 impl Core {
-    /// How long work may wait on a fit node.
-    pub(crate) fn fitness_limit_us(&self) -> u64 {
+    /// How long work may wait on a healthy node.
+    pub(crate) fn health_limit_us(&self) -> u64 {
         LIMIT_TIMEOUTS * self.config.election_timeout_us
     }
 
     /// Takes a sample, and returns why this node cannot serve.
-    pub(crate) fn check_fitness(&mut self, now_us: u64, sample: Sample) -> Option<Unfit> {
+    pub(crate) fn check_health(&mut self, now_us: u64, sample: Sample) -> Option<Unfit> {
         self.now_us = now_us;
         if sample.has_disk_progress {
             self.writes.note_progress(now_us);
         }
         let has_leader = self.has_working_leader();
         let is_uncommitted = has_leader && self.commit() < self.log.last();
-        let mut waits = self.fitness.waits.as_deref().copied().unwrap_or_default();
+        let mut waits = self.health.waits.as_deref().copied().unwrap_or_default();
         let behind_us = self.measure_distance(&mut waits, sample, has_leader);
-        let own = &mut self.fitness;
+        let own = &mut self.health;
         // Every other node is ahead of a stalled program.
         own.applied = sample.applied * u64::from(!sample.is_program_stalled);
         own.is_program_stalled = sample.is_program_stalled;
@@ -275,7 +275,7 @@ impl Core {
         own.has_caught_up &= leaderless_us < self.config.election_timeout_us;
         own.set_waits(waits);
 
-        let (delays, limit_us) = (self.own_delays(), self.fitness_limit_us());
+        let (delays, limit_us) = (self.own_delays(), self.health_limit_us());
         // A cause comes before its effects.
         let reasons = [
             (Unfit::Disk, delays.disk_us >= limit_us),
@@ -290,15 +290,15 @@ impl Core {
                 commit_us >= limit_us && !sample.awaits_snapshot,
             ),
             (Unfit::Behind, behind_us >= limit_us),
-            (Unfit::CatchingUp, !self.fitness.has_caught_up),
+            (Unfit::CatchingUp, !self.health.has_caught_up),
         ];
-        self.fitness.diagnosis = reasons
+        self.health.diagnosis = reasons
             .into_iter()
             .find_map(|(reason, is_true)| is_true.then_some(reason));
-        if self.is_quiescent() && (delays.apply_us > 0 || self.fitness.diagnosis.is_some()) {
+        if self.is_quiescent() && (delays.apply_us > 0 || self.health.diagnosis.is_some()) {
             self.wake(now_us); // Stale reads reach the state machine of a quiescent node too.
         }
-        self.fitness.diagnosis
+        self.health.diagnosis
     }
 
     fn has_working_leader(&self) -> bool {
@@ -314,15 +314,15 @@ impl Core {
         let is_current = self.log.term(self.commit()) == Some(self.term());
         let is_awake = !self.is_quiescent();
         let sampled_us = is_awake.then_some(self.now_us);
-        let before_us = std::mem::replace(&mut self.fitness.sampled_us, sampled_us);
+        let before_us = std::mem::replace(&mut self.health.sampled_us, sampled_us);
         let was_suspended =
-            before_us.is_some_and(|at_us| at_us + self.fitness_limit_us() <= self.now_us);
+            before_us.is_some_and(|at_us| at_us + self.health_limit_us() <= self.now_us);
         if self.is_leader() {
-            self.fitness.leader_commit = Some((self.id(), self.commit()));
+            self.health.leader_commit = Some((self.id(), self.commit()));
         }
         let passed_us = before_us.map_or(0, |at_us| self.now_us.saturating_sub(at_us));
         let unseen_us = self.measure_silence(&mut waits.silence, passed_us);
-        let own = &mut self.fitness;
+        let own = &mut self.health;
         if sample.awaits_snapshot || was_suspended {
             own.has_caught_up = false;
         }
@@ -349,14 +349,14 @@ impl Core {
     /// Whether the caller has to request a [read](Self::read), so that this node learns how far it
     /// is behind. Called after a sample.
     pub(crate) fn needs_read_index(&self) -> bool {
-        self.fitness.lacks_leader_commit && !self.reads.await_leader()
+        self.health.lacks_leader_commit && !self.reads.await_leader()
     }
 
     /// Returns the length of the [`Silence`] that has ended since the last sample, or 0.
     fn measure_silence(&self, silence: &mut Option<Silence>, passed_us: u64) -> u64 {
-        let is_idle = self.writes.idle_us(self.now_us) >= self.fitness_limit_us();
+        let is_idle = self.writes.idle_us(self.now_us) >= self.health_limit_us();
         let follows = !self.is_leader() && !is_idle;
-        let Some((_, commit)) = self.fitness.leader_commit.filter(|_| follows) else {
+        let Some((_, commit)) = self.health.leader_commit.filter(|_| follows) else {
             *silence = None;
             return 0;
         };
@@ -378,7 +378,7 @@ impl Core {
     pub(super) fn own_delays(&self) -> Delays {
         let least_us = self.config.election_timeout_us / NOTABLE_FRACTION;
         let notable = |delay_us| if delay_us < least_us { 0 } else { delay_us };
-        let own = &self.fitness;
+        let own = &self.health;
         let apply_us = |waits: &Waits| waits.apply.delay_us().max(waits.reads.delay_us());
         let program_us = PROGRAM_STALL_TIMEOUTS * self.config.election_timeout_us;
         let program_us = program_us * u64::from(own.is_program_stalled);
@@ -392,7 +392,7 @@ impl Core {
 
     /// How long writes have waited for the disk, or entries for the state machine.
     pub(crate) fn wait_us(&self, max_apply_us: u64) -> u64 {
-        let apply_us = self.fitness.waits.as_ref().map(|it| it.apply.delay_us());
+        let apply_us = self.health.waits.as_ref().map(|it| it.apply.delay_us());
         let apply_us = apply_us.unwrap_or(0).min(max_apply_us);
         self.writes.stalled_us(self.now_us).max(apply_us)
     }
@@ -400,15 +400,15 @@ impl Core {
     /// The disk has finished a write.
     pub(super) fn count_stalled_writes(&mut self) {
         let has_stalled = self.writes.last_took_us() >= self.config.disk_stall_us;
-        let count = &mut self.fitness.stalled_writes;
+        let count = &mut self.health.stalled_writes;
         *count = count.saturating_add(1) * u8::from(has_stalled);
     }
 
     /// An idle disk cannot show that its stall is over. So after a while, which doubles with each
     /// stall in a row, the disk counts as only slow.
     fn expected_write_us(&self) -> u64 {
-        let (limit_us, took_us) = (self.fitness_limit_us(), self.writes.last_took_us());
-        let doublings = MAX_DOUBLINGS.min(self.fitness.stalled_writes.saturating_sub(1));
+        let (limit_us, took_us) = (self.health_limit_us(), self.writes.last_took_us());
+        let doublings = MAX_DOUBLINGS.min(self.health.stalled_writes.saturating_sub(1));
         if self.writes.idle_us(self.now_us) < limit_us << doublings {
             took_us.min(limit_us)
         } else {
@@ -418,9 +418,9 @@ impl Core {
 
     /// How long an entry takes to be committed under the present load; 0 without load.
     pub(super) fn commit_time_us(&self) -> u64 {
-        let waits = self.fitness.waits.as_ref();
+        let waits = self.health.waits.as_ref();
         let commit_us = waits.map_or(0, |waits| waits.commit.previous_us);
-        commit_us.min(self.fitness_limit_us())
+        commit_us.min(self.health_limit_us())
     }
 
     /// Returns the leader and the delays to send there, if a report is due. Called after a sample.
@@ -431,7 +431,7 @@ impl Core {
         let delays = self.own_delays();
         let has_delay = delays.expected_us() > 0;
         let state = (delays.waiting_us() > 0, has_delay);
-        let own = &mut self.fitness;
+        let own = &mut self.health;
         let is_due = own.report_due_us <= self.now_us;
         if state == own.reported && !(has_delay && is_due) {
             return None;
@@ -443,7 +443,7 @@ impl Core {
 
     /// Whether further samples may change the diagnosis, so that the node must not quiesce.
     pub(super) fn needs_samples(&self) -> bool {
-        let own = &self.fitness;
+        let own = &self.health;
         own.diagnosis.is_some()
             || own
                 .waits

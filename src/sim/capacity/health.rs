@@ -1,19 +1,19 @@
-//! Compares what each node says of its fitness with the answers that its clients get.
+//! Compares what each node says of its health with the answers that its clients get.
 
 use crate::sim::capacity::checks::TELLS_TRUTH;
 use crate::sim::capacity::{ELECTION_US, SECOND_US, Testbed};
 use crate::sim::invariants::{CheckResult, violation};
-use crate::unfit::Unfit;
+use crate::unhealthy::Unfit;
 
 /// The time after which a node that does no work must say so.
 pub(super) const ADMIT_US: u64 = 13 * ELECTION_US;
-/// A node that recovers may serve and be unfit at so many checks after the first.
+/// A node that recovers may serve and be unhealthy at so many checks after the first.
 const MAX_FALSE_ALARMS: u32 = 1;
 
 impl Testbed<'_> {
-    /// Runs once a second. A node whose clients have had no success for long must be unfit. A node
-    /// with a working disk must not stay unfit while it serves.
-    pub(super) fn check_fitness(&mut self) -> CheckResult {
+    /// Runs once a second. A node whose clients have had no success for long must be unhealthy. A
+    /// node with a working disk must not stay unhealthy while it serves.
+    pub(super) fn check_health(&mut self) -> CheckResult {
         // The first request after a recovery waits for a running flush, the vote, the entry that
         // begins the term, and itself. If it is forwarded, its bytes cross two links.
         let flush_us = self
@@ -39,16 +39,18 @@ impl Testbed<'_> {
             match node.process.node.fitness() {
                 Ok(()) => {
                     node.false_alarms = 0;
-                    node.serving_unfit_since_us = None;
-                    if node.fit_since_us.is_none() {
+                    node.serving_unhealthy_since_us = None;
+                    if node.healthy_since_us.is_none() {
                         node.missed = missed;
                     }
-                    let fit_us = *node.fit_since_us.get_or_insert(self.now_us);
+                    let healthy_us = *node.healthy_since_us.get_or_insert(self.now_us);
                     let served_us = last.map_or(0, |it| it.ended_us).max(loaded_us);
                     // A node that has caught up needs the usual time to notice the next fault.
                     let has_caught_up = node.process.shared.watermarks.applied.get() >= node.missed;
-                    let is_interrupted = has_caught_up && fit_us < self.fault_us + first_request_us;
-                    let due_us = fit_us + first_request_us + u64::from(is_interrupted) * ADMIT_US;
+                    let is_interrupted =
+                        has_caught_up && healthy_us < self.fault_us + first_request_us;
+                    let due_us =
+                        healthy_us + first_request_us + u64::from(is_interrupted) * ADMIT_US;
                     if self.now_us > due_us.max(served_us + ADMIT_US) {
                         let ms = (self.now_us - served_us) / 1_000;
                         let facts =
@@ -56,19 +58,19 @@ impl Testbed<'_> {
                         return violation(TELLS_TRUTH, facts);
                     }
                 }
-                Err(unfit) => {
+                Err(reason) => {
                     self.counts.add("path: node is unfit");
-                    node.fit_since_us = None;
+                    node.healthy_since_us = None;
                     let serves = last.is_some_and(|it| self.now_us < it.ended_us + SECOND_US);
                     let is_wrong =
-                        serves && !server.disk.hangs && !(unfit == Unfit::Disk && is_stalled);
+                        serves && !server.disk.hangs && !(reason == Unfit::Disk && is_stalled);
                     if !is_wrong {
                         node.false_alarms = 0;
-                        node.serving_unfit_since_us = None;
+                        node.serving_unhealthy_since_us = None;
                         continue;
                     }
-                    let since_us = *node.serving_unfit_since_us.get_or_insert(self.now_us);
-                    let is_disproved = match unfit {
+                    let since_us = *node.serving_unhealthy_since_us.get_or_insert(self.now_us);
+                    let is_disproved = match reason {
                         // Such a node answers old requests as it applies them.
                         Unfit::NoLeader | Unfit::CutOff | Unfit::CatchingUp | Unfit::Behind => {
                             last.is_some_and(|it| it.begun_us >= since_us)
@@ -77,7 +79,7 @@ impl Testbed<'_> {
                     };
                     node.false_alarms += u32::from(is_disproved);
                     if node.false_alarms > MAX_FALSE_ALARMS {
-                        let facts = format!("n{id} g{group} serves, and stays unfit: {unfit:?}");
+                        let facts = format!("n{id} g{group} serves, and stays unfit: {reason:?}");
                         return violation(TELLS_TRUTH, facts);
                     }
                 }
@@ -97,8 +99,8 @@ impl Testbed<'_> {
         }
     }
 
-    /// These servers have had a fault for [`ADMIT_US`], so all of their nodes must be unfit.
-    pub(super) fn check_unfit(&self, hosts: &[usize]) -> CheckResult {
+    /// These servers have had a fault for [`ADMIT_US`], so all of their nodes must be unhealthy.
+    pub(super) fn check_unhealthy(&self, hosts: &[usize]) -> CheckResult {
         for at in self.plan.nodes_of(hosts) {
             if self.process(at).node.fitness().is_ok() {
                 let facts = format!("n{} g{} is fit despite its fault", at.id(), at.group + 1);

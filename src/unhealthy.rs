@@ -1,11 +1,12 @@
-//! The reasons why a node cannot serve. `raft/fitness.rs` has the rules.
+//! The reasons why a node is unhealthy, and cannot serve. `raft/health.rs` has the rules.
 
 use std::fmt;
 
-/// Why a node cannot serve, from [`Node::fitness`](crate::Node::fitness).
+/// Why a node is unhealthy (*unfit*) and cannot serve, from
+/// [`Node::fitness`](crate::Node::fitness).
 ///
-/// The *limit* below is ten election timeouts. A node that is slow, far away or overloaded is fit
-/// as long as its work is done within the limit.
+/// The *limit* below is ten election timeouts. A node that is slow, far away or overloaded is
+/// healthy as long as its work is done within the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unfit {
