@@ -64,7 +64,7 @@ fn shard(group: Builder<Group>, groups: Option<u32>) -> (Builder<Group>, Session
     )
 }
 
-/// Runs until SIGTERM or SIGINT, and then hands its leaderships over.
+/// Runs until SIGTERM or SIGINT, and then transfers its leaderships.
 pub(crate) fn run(args: HostArgs, groups: Option<u32>) -> Fallible<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let mut host = Host::builder(NodeId(args.id), args.data, args.addr, "shards");

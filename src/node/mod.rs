@@ -646,7 +646,7 @@ impl Node {
     /// for a thread on which the other nodes depend while this one leads. Takes no lock.
     ///
     /// Meanwhile the node counts as one with a [stalled state machine](Unfit::StateMachine): it
-    /// hands its leadership over after an election timeout, and no transfer gives it back. It still
+    /// transfers its leadership after an election timeout, and no transfer gives it back. It still
     /// votes, replicates and applies.
     pub fn set_stalled(&self, is_stalled: bool) {
         let shared = &self.inner.shared;

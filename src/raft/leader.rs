@@ -3,13 +3,13 @@
 //! Appends are sent before the leader's own flush (§10.2.1). When the commit index advances,
 //! followers get the index at once, each only up to the entry that it has acknowledged. A leader
 //! steps down when it hears from no quorum for an election timeout
-//! (`testdata/check_quorum_step_down.txt`). A stalled leader hands over (`hand_over.rs`).
+//! (`testdata/check_quorum_step_down.txt`). A stalled leader transfers its leadership
+//! (`transfer_policy.rs`).
 //!
 //! The commit rule is in `commit.rs`, the state of each follower in `progress.rs`, and the search
 //! for lost appends in `slow_links.rs`.
 
 use crate::raft::commit::OwnEntries;
-use crate::raft::hand_over::Tenure;
 use crate::raft::leader_transfer::Transfer;
 use crate::raft::lease::Lease;
 use crate::raft::message::{Append, Outcome};
@@ -19,6 +19,7 @@ use crate::raft::quiesce::Offers;
 use crate::raft::read::Confirmations;
 use crate::raft::successor::{Reports, Standing};
 use crate::raft::trace::Step;
+use crate::raft::transfer_policy::Tenure;
 use crate::raft::{Core, EntrySizes, Membership, Message, Output};
 use crate::types::NodeId;
 
@@ -126,7 +127,7 @@ impl Core {
 
     pub(super) fn tick_leader(&mut self, sizes: &impl EntrySizes) {
         self.end_due_quiescence();
-        self.hand_over_if_disk_stalled();
+        self.transfer_if_disk_stalled();
         let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
@@ -147,7 +148,7 @@ impl Core {
         if self.is_leader() && self.now_us >= self.role.leading().heartbeat_due_us {
             self.dismiss_former_members();
             self.age_commit();
-            self.hand_over_if_outranked();
+            self.transfer_if_outranked();
             if self.offer_quiescence() {
                 return;
             }

@@ -1,4 +1,4 @@
-//! Leadership transfer (thesis §3.10): a leader hands over to a chosen peer, without an election
+//! Leadership transfer (thesis §3.10): a leader lets a chosen peer succeed it, without an election
 //! timeout in between.
 //!
 //! 1. The leader ends its lease, takes no proposals any more, and asks all peers to pause their

@@ -36,13 +36,13 @@
 //! | `change.rs` | **membership changes**: learners, joint consensus | 4.2.1, 4.3 |
 //! | `read.rs` | **linearizable reads**: read index | 6.4 |
 //! | `lease.rs` | linearizable reads by a leader lease | 6.4.1 |
-//! | `leader_transfer.rs` | leadership transfer | 3.10 |
+//! | `leader_transfer.rs` | the steps of a leadership transfer | 3.10 |
 //! | `quiesce.rs` | an idle group sends no heartbeats | not there |
 //! | `lag.rs` | timeouts on overloaded hosts | not there |
 //! | `health.rs` | whether a node does its work | not there |
 //! | `successor.rs` | which voters have the log, can commit, or are stalled | 4.2.1 |
 //! | `rank.rs` | which voter should lead; who campaigns first | not there |
-//! | `hand_over.rs` | when a leader lets a better voter lead | not there |
+//! | `transfer_policy.rs` | when a leader transfers its leadership to a better voter | not there |
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
 //! | `heal.rs` | a node that has lost durable data | not there |
 //! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow | not there |
@@ -60,7 +60,6 @@ mod divergence;
 mod election;
 mod exclusion;
 mod follower;
-mod hand_over;
 mod heal;
 mod health;
 mod lag;
@@ -86,6 +85,7 @@ mod successor;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod transfer_policy;
 mod vote;
 mod writes;
 
@@ -112,7 +112,6 @@ use self::connections::Connections;
 use self::election::ElectionTimer;
 use self::exclusion::Exclusion;
 use self::follower::LeaderContact;
-use self::hand_over::HandOvers;
 use self::heal::Healing;
 use self::health::Health;
 use self::leader_transfer::Transfers;
@@ -126,6 +125,7 @@ use self::read::Reads;
 use self::rng::Rng;
 use self::role::RoleState;
 use self::successor::Reports;
+use self::transfer_policy::TransferPolicy;
 use self::writes::{Action, Writes};
 use crate::types::NodeId;
 
@@ -263,7 +263,7 @@ pub(crate) struct Core {
     reads: Reads,
     leases: Leases,
     transfers: Transfers,
-    hand_overs: HandOvers,
+    transfer_policy: TransferPolicy,
     quiescence: Quiescence,
     health: Health,
     reports: Reports,
@@ -313,7 +313,7 @@ impl Core {
             reads: Reads::default(),
             leases: Leases::new(&config, is_sole_voter, now_us),
             transfers: Transfers::default(),
-            hand_overs: HandOvers::default(),
+            transfer_policy: TransferPolicy::default(),
             quiescence: Quiescence::default(),
             health: Health::default(),
             reports: Reports::default(),
@@ -513,7 +513,7 @@ impl Core {
     pub(crate) fn pop_output(&mut self) -> Option<Output> {
         let output = self.outputs.pop_front();
         if output.is_none() {
-            self.record_hand_over();
+            self.record_outputs_taken();
             if cfg!(debug_assertions) {
                 self.check_invariants();
             }

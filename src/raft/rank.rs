@@ -1,8 +1,9 @@
 //! The rank of a voter: how well the voter would lead. Not in the paper.
 //!
 //! [`Core::rank`] computes a rank from present facts, and nothing stores the result. Elections
-//! (below), successors (`leader_transfer.rs`), hand-overs (`hand_over.rs`) and the balancing of
-//! leaders (`host/spread.rs`, by `PeerStatus::fit`) all use it. Votes do not: the log decides.
+//! (below), successors (`leader_transfer.rs`), the transfer policy (`transfer_policy.rs`) and the
+//! balancing of leaders (`host/spread.rs`, by `PeerStatus::fit`) all use it. Votes do not: the log
+//! decides.
 //!
 //! # Elections
 //!

@@ -54,7 +54,7 @@ pub(crate) enum Step {
         index: u64,
     },
     /// The outputs so far have been taken.
-    HandOver,
+    OutputsTaken,
 }
 
 /// A step, and the state of the node then.
@@ -134,10 +134,10 @@ impl Core {
     }
 
     /// The caller has taken all outputs.
-    pub(super) fn record_hand_over(&mut self) {
+    pub(super) fn record_outputs_taken(&mut self) {
         let last = self.recorded.as_ref().and_then(|all| all.last());
-        if last.is_some_and(|last| last.step != Step::HandOver) {
-            self.record(Step::HandOver);
+        if last.is_some_and(|last| last.step != Step::OutputsTaken) {
+            self.record(Step::OutputsTaken);
         }
     }
 }
@@ -153,5 +153,5 @@ impl Core {
 
     pub(super) fn unrecord_sent(&mut self) {}
 
-    pub(super) fn record_hand_over(&mut self) {}
+    pub(super) fn record_outputs_taken(&mut self) {}
 }

@@ -89,7 +89,7 @@ impl Event {
             Step::BecomeLeader => "BecomeLeader",
             Step::Replicate => "Replicate",
             Step::Commit => "Commit",
-            Step::HandOver => "Ready",
+            Step::OutputsTaken => "Ready",
             Step::ChangeMembers(next) => return Some(Self::change(&transition.members, next)),
             Step::FollowMembers => return Some(Self::new_members(&transition.members)),
             _ => return TracedMessage::of(transition).map(TracedMessage::event),

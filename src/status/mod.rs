@@ -105,7 +105,7 @@ pub struct Status {
     /// tenth of the election timeout, and eight election timeouts at most.
     pub host_lag: Duration,
     /// Whether the host has lately lagged by half an election timeout more than three times the lag
-    /// of half of the hosts. Such a host hands its leaders over, and gets none.
+    /// of half of the hosts. Such a host transfers its leaderships, and gets none.
     pub is_host_slow: bool,
     /// The difference between [log time](crate::Node::log_time_us) and this node's wall clock, in
     /// either direction. Zero up to a second, and until the node has learned the log time.

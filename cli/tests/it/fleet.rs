@@ -197,7 +197,7 @@ impl Fleet {
         opened.expect("it opens");
     }
 
-    /// Stops a host without a handover.
+    /// Stops a host without a leadership transfer.
     pub(super) fn kill(&mut self, id: u32) {
         let (host, program) = self.running.remove(&id).expect("it runs");
         program.hangs.store(false, SeqCst);

@@ -19,7 +19,7 @@ use crate::secrets;
 static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
 
 /// How long a server that stops waits for a leader. A quorum replaces a leader that has ended or
-/// handed over within a quarter of the default election timeout.
+/// transferred its leadership within a quarter of the default election timeout.
 const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// Takes over the signals of the process. SIGTERM and SIGINT set the returned flag; SIGHUP reloads

@@ -61,14 +61,14 @@ pub struct Liveness {
 }
 
 impl Watchdog {
-    /// Starts the thread. `hands_over`: a node that must not lead while the loop is stalled.
-    pub fn start(timing: Timing, hands_over: Option<Node>) -> Self {
+    /// Starts the thread. `node`: a node that must not lead while the loop is stalled.
+    pub fn start(timing: Timing, node: Option<Node>) -> Self {
         let liveness = Liveness {
             unfed_ticks: Arc::default(),
             timeout: timing.election().max(MIN_TIMEOUT),
         };
         let (watched, (_stop, stopped)) = (liveness.clone(), mpsc::channel());
-        let run = move || watch(&watched, hands_over.as_ref(), &stopped);
+        let run = move || watch(&watched, node.as_ref(), &stopped);
         if let Err(error) = thread::Builder::new().name("watchdog".into()).spawn(run) {
             tracing::warn!("watchdog not started: {error}. A hung event loop goes unnoticed");
         }

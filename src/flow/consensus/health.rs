@@ -153,7 +153,7 @@ impl Engine {
 
     fn log_health(&mut self, now_us: u64, is_program_stalled: bool) {
         let (node, group) = self.shared.ids();
-        if let Some(stalled) = self.core.update(Core::take_hand_over).map(Unfit::name) {
+        if let Some(stalled) = self.core.update(Core::take_transfer_cause).map(Unfit::name) {
             tracing::warn!(
                 node,
                 group,

@@ -209,9 +209,9 @@ impl Engine {
         version == self.lags_version
     }
 
-    /// The ranks may have changed. A quiescent leader wakes only if it has to hand over, since a
-    /// host may have thousands of them. A follower is told if its leader's host is slow, and wakes:
-    /// a starved leader may need many timeouts to wake it.
+    /// The ranks may have changed. A quiescent leader wakes only if it has to transfer its
+    /// leadership, since a host may have thousands of them. A follower is told if its leader's host
+    /// is slow, and wakes: a starved leader may need many timeouts to wake it.
     fn on_slow_hosts(&mut self, now_us: u64) {
         if !self.follow_lags() || self.core.has_better_voter() || !self.core.is_leader() {
             self.wake(now_us);

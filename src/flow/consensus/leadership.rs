@@ -151,8 +151,9 @@ impl Engine {
         (has_leader || has_quorum) && !self.is_out() || self.life_cycle.departure().is_some()
     }
 
-    /// Whether a node that shuts down has handed over, and acknowledged the entries that it had
-    /// then. Later entries do not count: under load, a follower always has entries in flight.
+    /// Whether a node that shuts down has transferred its leadership, and acknowledged the entries
+    /// that it had then. Later entries do not count: under load, a follower always has entries in
+    /// flight.
     pub(super) fn has_left(&mut self) -> bool {
         if self.is_leaving() && !self.shared.consensus.is_cut_off() {
             self.leadership.final_write = None;

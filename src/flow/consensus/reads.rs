@@ -17,7 +17,8 @@ use crate::request::token::Token;
 pub(super) struct Reads {
     /// In the order of their request ids.
     unconfirmed: LazyDeque<Unconfirmed>,
-    /// The leader of the unconfirmed reads has handed over, so the reads wait for the next leader.
+    /// The leader of the unconfirmed reads has transferred its leadership, so the reads wait for
+    /// the next leader.
     awaits_leader: bool,
     /// The reads whose answer depends on the time; empty between two turns.
     timed: Vec<ReadRequest>,

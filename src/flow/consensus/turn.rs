@@ -211,7 +211,7 @@ impl Consensus {
     }
 
     /// Appends or forwards this node's proposals. After the last proposal, a node that shuts down
-    /// hands over.
+    /// transfers its leadership.
     fn take_proposals(&mut self, now_us: u64) -> usize {
         let Self { inputs, engine } = self;
         let mut work = 0;

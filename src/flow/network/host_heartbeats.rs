@@ -26,8 +26,8 @@
 //! # Timeouts while a host lags
 //!
 //! A lag below a tenth of the election timeout counts as zero, as does the lag of a host with fewer
-//! than four groups. A change of a decision wakes only the quiescent leaders that have to hand
-//! over, and the followers of a slow host.
+//! than four groups. A change of a decision wakes only the quiescent leaders that have to transfer
+//! their leadership, and the followers of a slow host.
 //!
 //! | situation | rule |
 //! |---|---|

@@ -206,7 +206,7 @@ fn a_working_group_reports_nothing_and_is_healthy_while_quiescent() {
 }
 
 #[test]
-fn a_hung_leader_hands_over_and_leads_again_only_once_it_works() {
+fn a_hung_leader_transfers_leadership_and_leads_again_only_once_it_works() {
     for (set_time, diagnosis) in PARTS {
         let mut group = Group::new(&[(1, 9)]);
         group.run(8); // Its trial ends.
@@ -456,7 +456,7 @@ fn a_voter_whose_last_write_was_a_stall_is_no_healthy_successor_for_a_while() {
 }
 
 #[test]
-fn a_leader_that_stays_hung_after_an_outage_of_all_disks_hands_over() {
+fn a_leader_that_stays_hung_after_an_outage_of_all_disks_transfers_leadership() {
     let mut group = Group::new(&[]);
     group.set(&[1, 2, 3], |it| it.flush_us = HUNG);
     group.run(1);

@@ -340,12 +340,12 @@ fn a_lagging_leader_stays_if_every_quorum_needs_a_lagging_host() {
     group.is_lost = |it| it.to == 3;
     group.slow = vec![NodeId(1)];
     group.announce([600, 0, 0], &[1, 2]);
-    group.run(9 * TIMEOUT_MS); // After its trial it hands over.
+    group.run(9 * TIMEOUT_MS); // After its trial it transfers its leadership.
     assert!(!group.has_campaigned());
 }
 
 #[test]
-fn a_stalled_program_hands_over_under_any_lag_and_gets_nothing_back() {
+fn a_stalled_program_transfers_leadership_under_any_lag_and_gets_nothing_back() {
     for lag_ms in [[0; 3], [80, 0, 0], [300; 3], [0, 300, 300]] {
         let mut group = Lagging::new(config(), lag_ms);
         group.stalled = Some(1);

@@ -1,4 +1,4 @@
-//! Who leads: elections by rank (`rank.rs`), and hand-overs (`hand_over.rs`).
+//! Who leads: elections by rank (`rank.rs`), and the transfer policy (`transfer_policy.rs`).
 
 use std::sync::Arc;
 
@@ -228,7 +228,7 @@ fn a_slow_host_campaigns_after_a_quick_one_and_before_a_caretaker() {
 }
 
 #[test]
-fn a_quiescent_leader_on_a_slow_host_hands_over_but_not_to_a_caretaker() {
+fn a_quiescent_leader_on_a_slow_host_transfers_leadership_but_not_to_a_caretaker() {
     for (priorities, leader) in [([100, 10, 50], 3), ([100, 0, 0], 1)] {
         let mut cluster = group(&priorities);
         run(&mut cluster, 15);
@@ -260,7 +260,7 @@ fn a_slow_spell_that_recurs_displaces_an_old_leader_only_once() {
 }
 
 #[test]
-fn a_fail_back_that_has_failed_delays_no_hand_over_for_slowness() {
+fn a_fail_back_that_has_failed_delays_no_leadership_transfer_for_slowness() {
     let mut cluster = group(&[30, 20, 10]);
     run(&mut cluster, 15);
     let members = voters(&[30, 40, 10]);
@@ -289,7 +289,7 @@ fn a_changed_priority_acts_at_once_in_a_quiescent_group() {
 }
 
 #[test]
-fn a_hand_over_that_fails_is_repeated_ever_more_rarely() {
+fn a_leadership_transfer_that_fails_is_repeated_ever_more_rarely() {
     let mut cluster = group(&[30, 20, 10]);
     run(&mut cluster, 6);
     let members = voters(&[30, 40, 10]);

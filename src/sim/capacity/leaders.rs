@@ -35,9 +35,10 @@ const NEW_PRIORITY_US: u64 = 2 * ELECTION_US;
 const RETURN_US: u64 = 12 * ELECTION_US;
 const FAIL_BACK_US: u64 = 60 * ELECTION_US;
 const TRIAL_US: u64 = 10 * ELECTION_US;
-/// A node's waits before further hand-overs for slowness. Ten times the wait ends the series.
+/// A node's waits before further leadership transfers for slowness. Ten times the wait ends the
+/// series.
 const REPEAT_TIMEOUTS: [u64; 6] = [20, 40, 80, 160, 320, 320];
-/// The pauses between a node's hand-overs for a priority, in multiples of `fail_back`.
+/// The pauses between a node's leadership transfers for a priority, in multiples of `fail_back`.
 const PAUSE_FACTORS: [u64; 8] = [1, 1, 2, 4, 8, 16, 32, 32];
 pub(super) const SURELY_SLOW_US: u64 = 2 * ELECTION_US;
 pub(super) const RELIEF_US: u64 = 15 * ELECTION_US;
@@ -343,8 +344,8 @@ impl Testbed<'_> {
         }
     }
 
-    /// `leader_start` is slow on all hosts, and a host with leaders restarts. A hand-over cannot
-    /// help, and a call that fits into the trial and delays no other group causes none.
+    /// `leader_start` is slow on all hosts, and a host with leaders restarts. A leadership transfer
+    /// cannot help, and a call that fits into the trial and delays no other group causes none.
     fn slow_leader_start(&mut self, priorities: &Priorities) -> CheckResult {
         let start_us = self.rng.pick(&[2, 7, 7, 12]) * ELECTION_US;
         trace!(self, "leader_start takes {start_us} us");

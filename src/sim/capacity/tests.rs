@@ -93,7 +93,7 @@ fn a_removal_waits_for_a_voter_that_hangs_or_catches_up() {
 }
 
 #[test]
-fn a_leader_whose_state_machine_hangs_is_unhealthy_and_hands_over() {
+fn a_leader_whose_state_machine_hangs_is_unhealthy_and_transfers_leadership() {
     passes(8, &["n1 begins fault: state machine hangs"]);
 }
 
@@ -171,7 +171,7 @@ fn a_slow_follower_leaves_the_leader_room_for_its_snapshots() {
 }
 
 #[test]
-fn a_slow_host_hands_over_its_busy_and_its_idle_groups() {
+fn a_slow_host_transfers_leadership_of_its_busy_and_its_idle_groups() {
     passes(
         201,
         &[
@@ -195,7 +195,7 @@ fn heavy_load_moves_no_leader() {
 }
 
 #[test]
-fn a_leader_start_that_fits_into_the_trial_causes_no_hand_over() {
+fn a_leader_start_that_fits_into_the_trial_causes_no_leadership_transfer() {
     passes(1_016, &["groups: 1", "leader_start takes 7000000 us"]);
 }
 
@@ -212,7 +212,7 @@ fn groups_that_share_a_thread_settle_despite_a_long_leader_start() {
 }
 
 #[test]
-fn repeated_hand_overs_wait_as_long_as_the_manual_says() {
+fn repeated_leadership_transfers_wait_as_long_as_the_manual_says() {
     passes(238, &["Relapses"]);
 }
 

@@ -117,8 +117,9 @@ impl Rig {
         let machine = |_: &Journal| Blocking(barrier.clone());
         let three = Self::three_with(machine, |builder| {
             builder
-                // A leader hands over when its state machine has blocked for ten of these, and a
-                // blocked request times out. Both have to take longer than the test waits.
+                // A leader transfers its leadership when its state machine has blocked for ten of
+                // these, and a blocked request times out. Both have to take longer than the test
+                // waits.
                 .election_timeout(DEADLINE / 10)
                 .proposal_timeout(2 * DEADLINE)
                 .heartbeat(Duration::from_millis(10))

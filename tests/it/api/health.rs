@@ -39,7 +39,7 @@ fn admin_status(node: &Node) -> (bool, String) {
 }
 
 #[test]
-fn a_leader_whose_state_machine_hangs_hands_over_and_is_named() {
+fn a_leader_whose_state_machine_hangs_transfers_leadership_and_is_named() {
     let three = quiescent_group();
     let at = three.until_leader(&[0, 1, 2]);
     let (hung, other) = (&three.nodes[at], &three.nodes[three.follower_of(at)]);

@@ -390,7 +390,7 @@ impl Worker<'_> {
     }
 
     /// Lets the learner vote, in the place of the `old` voter if there is one. A leader that leaves
-    /// hands over by itself.
+    /// transfers its leadership by itself.
     fn promote(&mut self, node: u32, old: Option<u32>, survey: &Survey) -> Result<(), AdminError> {
         let leader = settled_leader(survey, self.group).ok_or_else(changed_meanwhile)?;
         let mut members = Vec::from_iter(leader.members.list.iter().map(Member::from));

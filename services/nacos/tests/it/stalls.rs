@@ -131,7 +131,7 @@ fn without_a_healthy_server_clients_can_read_and_a_paused_server_keeps_its_own()
     assert_eq!([&*port; 3].map(list), [200, 503, 200]);
     until_stale(&servers, 0);
     assert_eq!(kept.ports("s"), Some(vec![1]));
-    // Neither a pause nor the lack of confirmations is a reason to hand over.
+    // Neither a pause nor the lack of confirmations is a reason for a leadership transfer.
     assert_eq!(
         [&paused, &servers].map(|it| it.log("event loop stalled")),
         [None; 2]

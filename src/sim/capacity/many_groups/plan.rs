@@ -20,9 +20,9 @@
 //! of lags (`slow_host.rs`), the host must report itself as slow and win no group, and below the
 //! band it must not report so. From a lag of two timeouts on, it must keep no group.
 //!
-//! Each new term counts as an election, except for the hand-over of a slow host: its disk alone is
-//! slow, some of its entries have waited for half an election timeout, and its transfer lasts until
-//! the successor's term begins.
+//! Each new term counts as an election, except for the leadership transfer by a slow host: its disk
+//! alone is slow, some of its entries have waited for half an election timeout, and its transfer
+//! lasts until the successor's term begins.
 //!
 //! The layout is `Threads::Shared`. The product's code lends the append stage to the thread `disk`,
 //! and passes its long turns on (`src/runtime/loan.rs`, `src/runtime/offload.rs`). The pools are

@@ -1,6 +1,7 @@
 //! A shortage of CPU time or of disk requests that the hosts share makes commands slow or `Busy`.
 //! It causes no election, and the hosts recover by themselves. A host whose disk alone is slow
-//! may hand over (`stall.rs`). `slow_host.rs` has the host that must lose its leaders.
+//! may transfer its leadership (`stall.rs`). `slow_host.rs` has the host that must lose its
+//! leaders.
 
 use crate::sim::capacity::checks::COMMITS;
 use crate::sim::capacity::clients::{Pace, Request};

@@ -1,8 +1,8 @@
-//! Tells the hand-over of a leader whose disk is slow from an election.
+//! Tells the transfer by a leader whose disk is slow from an election.
 //!
-//! A host whose logs wait for their flushes may be slow, and then has to hand over
-//! (`raft/hand_over.rs`). The wait is measured here from the watermarks, so a host that counts as
-//! slow without a cause shows.
+//! A host whose logs wait for their flushes may be slow, and then has to transfer its leadership
+//! (`raft/transfer_policy.rs`). The wait is measured here from the watermarks, so a host that
+//! counts as slow without a cause shows.
 
 use crate::sim::capacity::ELECTION_US;
 

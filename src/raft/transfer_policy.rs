@@ -1,5 +1,5 @@
-//! The hand-over: a leader transfers its leadership to a voter of a higher rank (`rank.rs`). Not in
-//! the paper.
+//! The transfer policy: when a leader transfers its leadership by itself, to a voter of a higher
+//! rank (`rank.rs`). `leader_transfer.rs` carries the transfer out. Not in the paper.
 //!
 //! | the leader | the voter has been better for | and the leader has led for |
 //! |---|---|---|
@@ -8,11 +8,11 @@
 //! | has a lower priority | ten election timeouts | `fail_back_us`, after a transfer |
 //!
 //! A leadership may itself make a host slow, as a long `leader_start` does for all groups on its
-//! thread. So after a hand-over for slowness, a node's next one needs a voter that has been better
+//! thread. So after a transfer for slowness, a node's next one needs a voter that has been better
 //! for twice the trial, and so on. A cause that ends is thus outlasted after a few moves.
 //!
 //! A preferred voter may fail whenever it leads. So a node pauses for `fail_back_us` after each
-//! hand-over for a priority, and ever longer while the next one is due right after the pause.
+//! transfer for a priority, and ever longer while the next one is due right after the pause.
 //!
 //! A leader whose disk is stalled waits for nothing, and steps down if it cannot transfer.
 //!
@@ -24,16 +24,16 @@ use crate::raft::{Core, Membership};
 use crate::types::NodeId;
 use crate::unhealthy::Unfit;
 
-/// The state of hand-overs that outlasts a leadership.
+/// The state of the policy that outlasts a leadership.
 #[derive(Debug, Default)]
-pub(super) struct HandOvers {
-    /// The recent hand-overs for slowness, which count until `slow_until_us`.
+pub(super) struct TransferPolicy {
+    /// The recent transfers for slowness, which count until `slow_until_us`.
     slow_count: u8,
     slow_until_us: u64,
     pause_doublings: u8,
-    /// No hand-over to a higher priority before this time.
+    /// No transfer to a higher priority before this time.
     pause_end_us: u64,
-    /// The stall that has caused a hand-over, until the caller has taken it.
+    /// The stall that has caused a transfer, until the caller has taken it.
     stall: Option<Unfit>,
 }
 
@@ -90,19 +90,22 @@ impl Core {
             let tenure = &mut self.role.leading_mut().tenure;
             (tenure.is_transfer, tenure.retry_us) = (false, 0);
             tenure.has_new_priorities = true;
-            self.hand_overs.pause_end_us = 0;
+            self.transfer_policy.pause_end_us = 0;
         }
     }
 
     /// As a leader: follows the table above. Called with every heartbeat.
-    pub(super) fn hand_over_if_outranked(&mut self) {
+    pub(super) fn transfer_if_outranked(&mut self) {
         let (index, members) = self.membership();
         if self.is_transferring() || self.commit() < index || members.is_joint() {
             return;
         }
         let (own, now_us, trial_us) = (self.rank(self.id()), self.now_us, self.health_limit_us());
         let voters: Vec<NodeId> = self.better_voters().collect();
-        let (tenure, past) = (&mut self.role.leading_mut().tenure, &mut self.hand_overs);
+        let (tenure, past) = (
+            &mut self.role.leading_mut().tenure,
+            &mut self.transfer_policy,
+        );
         tenure.outranked_us = voters.first().and(tenure.outranked_us.or(Some(now_us)));
         let Some(since_us) = tenure.outranked_us else {
             tenure.has_new_priorities = false;
@@ -128,11 +131,14 @@ impl Core {
         if now_us < due_us
             || self.awaited_voter(self.memberships.current()).is_some()
             || self.is_stall(self.own_delays().disk_us, 0)
-            || !self.try_hand_over(voters)
+            || !self.try_transfer(voters)
         {
             return;
         }
-        let (tenure, past) = (&mut self.role.leading_mut().tenure, &mut self.hand_overs);
+        let (tenure, past) = (
+            &mut self.role.leading_mut().tenure,
+            &mut self.transfer_policy,
+        );
         (tenure.outranked_us, tenure.has_new_priorities) = (None, false);
         past.stall = (own.condition == Condition::Stalled).then_some(Unfit::StateMachine);
         if own.is_healthy() {
@@ -151,7 +157,7 @@ impl Core {
 
     /// As a leader: ends the leadership if its disk is stalled. A stalled disk saves no vote, so
     /// the other voters must be able to elect a leader alone.
-    pub(super) fn hand_over_if_disk_stalled(&mut self) {
+    pub(super) fn transfer_if_disk_stalled(&mut self) {
         if !self.is_stall(self.writes.stalled_us(self.now_us), 0) || self.is_transferring() {
             return;
         }
@@ -164,14 +170,14 @@ impl Core {
         // Entries that the disk does not even take are not sent, and a transfer would wait for
         // these entries.
         let is_replicating = self.commit() > self.own_matched();
-        if !(is_replicating && self.try_hand_over(voters)) {
+        if !(is_replicating && self.try_transfer(voters)) {
             self.become_follower(self.term(), None);
         }
-        self.hand_overs.stall = Some(Unfit::Disk);
+        self.transfer_policy.stall = Some(Unfit::Disk);
     }
 
     /// Begins a transfer, unless the last one has failed just now.
-    fn try_hand_over(&mut self, voters: Vec<NodeId>) -> bool {
+    fn try_transfer(&mut self, voters: Vec<NodeId>) -> bool {
         if self.now_us < self.role.leading().tenure.retry_us || !self.transfer_among(voters) {
             return false;
         }
@@ -180,8 +186,8 @@ impl Core {
         true
     }
 
-    /// The stall for which this node has begun to hand over since the last call.
-    pub(crate) fn take_hand_over(&mut self) -> Option<Unfit> {
-        self.hand_overs.stall.take()
+    /// The stall for which this node has begun a transfer since the last call.
+    pub(crate) fn take_transfer_cause(&mut self) -> Option<Unfit> {
+        self.transfer_policy.stall.take()
     }
 }
