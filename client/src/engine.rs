@@ -320,7 +320,7 @@ impl<T> Engine<T> {
     pub(crate) fn due_us(&self) -> u64 {
         let search_us = match &self.successor {
             Some((link, _)) => link.due_us().min(self.move_us()),
-            None if self.is_resting() => NEVER,
+            None if self.is_idle() => NEVER,
             None => self.finder.due_us(self.rank()),
         };
         let link_us = self.link.as_ref().map_or(NEVER, |link| link.due_us());
@@ -336,7 +336,7 @@ impl<T> Engine<T> {
     /// Whether the search is suspended until the next request. That is so for a hub's engine that
     /// has no healthy node and no request. Otherwise thousands of idle groups would keep the hosts
     /// busy with their searches.
-    fn is_resting(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.role() < Some(Role::Follower)
             && self.group().is_some()
             && self.commands.len() + self.calls.len() == 0
@@ -428,7 +428,7 @@ impl<T> Engine<T> {
                     .status
                     .is_some_and(|it| self.finder.check(&it, false).is_err())
         });
-        if self.is_resting() {
+        if self.is_idle() {
             self.finder.forget_problems();
         } else if self.successor.is_none() {
             self.successor = self.finder.poll(now_us, role).map(|link| (link, now_us));

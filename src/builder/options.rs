@@ -345,10 +345,10 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// The group quiesces when it has had nothing to do for this long: its leader sends no
-    /// heartbeats, and its threads do not poll it. The nodes still notice at once that another one
-    /// is gone, because each [`Host`](crate::Host) sends the others one heartbeat for all of its
-    /// groups. Any request wakes the group, and is answered as fast as usual. Only a lease read
+    /// The group quiesces (*rests*) when it has had nothing to do for this long: its leader sends
+    /// no heartbeats, and its threads do not poll it. The nodes still notice at once that another
+    /// one is gone, because each [`Host`](crate::Host) sends the others one heartbeat for all of
+    /// its groups. Any request wakes the group, and is answered as fast as usual. Only a lease read
     /// needs a confirmation then. Default: 5 s. `None`: never.
     #[doc(alias("quiesce", "hibernate", "quiescence"))]
     pub fn rest_after(mut self, value: impl Into<Option<Duration>>) -> Self {

@@ -104,15 +104,15 @@ pub(crate) enum Message {
         term: u64,
         round: u64,
     },
-    /// In place of a heartbeat: the leader has nothing to do, its log ends with the committed entry
-    /// `commit`, and the leader will send no heartbeats when all peers have accepted this offer
-    /// (`quiesce.rs`).
+    /// An offer to quiesce (*rest*), in place of a heartbeat: the leader has nothing to do, its log
+    /// ends with the committed entry `commit`, and the leader will send no heartbeats when all
+    /// peers have accepted this offer (`quiesce.rs`).
     Rest {
         term: u64,
         commit: u64,
         number: u64,
     },
-    /// The follower accepts: it has the same log, and expects no heartbeats.
+    /// The follower accepts the offer to quiesce: it has the same log, and expects no heartbeats.
     Resting {
         term: u64,
         number: u64,

@@ -33,7 +33,7 @@
 //! connected quorum, and wakes when it loses any peer ([`Core::check_quiescence`]); then the leader
 //! checks its quorum as usual.
 //!
-//! `testdata/rest*.txt`
+//! `testdata/quiesce*.txt`
 
 use crate::raft::peer::Peer;
 use crate::raft::progress::Progress;

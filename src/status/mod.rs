@@ -62,8 +62,8 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// How long role, term and leader have been the same.
     pub since: Duration,
-    /// Whether the group is quiescent: it has nothing to do, and exchanges no heartbeats
-    /// ([`Builder::rest_after`](crate::Builder::rest_after)).
+    /// Whether the group is quiescent (*resting*): it has nothing to do, and exchanges no
+    /// heartbeats ([`Builder::rest_after`](crate::Builder::rest_after)).
     #[doc(alias("quiesce", "quiescent"))]
     pub resting: bool,
     /// Why the node is unhealthy and cannot serve ([`Node::fitness`](crate::Node::fitness)); `None`

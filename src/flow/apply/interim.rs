@@ -92,7 +92,7 @@ impl InterimSchedule {
         {
             self.replay_us = self.replay_us.saturating_sub(running.replay_us);
             self.cost_us = running.capture_us + cost.cpu_us;
-            // A slow disk rests for as long as it has worked.
+            // A slow disk is left idle for as long as it has worked.
             let took_us = cost.end_us.saturating_sub(running.begin_us);
             self.pause_end_us = cost.end_us + took_us.max(PAUSE_FACTOR * self.cost_us);
         }

@@ -22,7 +22,7 @@ const PIECE_BYTES: usize = 32 << 10;
 const ASKING_INTERVALS: u32 = 300;
 
 /// A partly sent frame.
-struct Rest {
+struct Remainder {
     group: u32,
     kind: u8,
     head: Head,
@@ -35,7 +35,7 @@ struct Rest {
 pub(super) struct Splitter {
     /// The peer's last heartbeat has asked for pieces.
     pub(super) is_asked: bool,
-    rest: Option<Rest>,
+    rest: Option<Remainder>,
     pool: Option<Arc<Pool>>,
 }
 
@@ -51,7 +51,7 @@ impl Splitter {
 
     /// Keeps a frame for [`Splitter::send_piece`].
     pub(super) fn begin(&mut self, group: u32, kind: u8, head: Head, body: Body) {
-        self.rest = Some(Rest {
+        self.rest = Some(Remainder {
             group,
             kind,
             head,

@@ -45,9 +45,9 @@ pub(super) async fn rerun<F: Future>(mut future: Pin<&mut F>) -> F::Output {
         for _ in 0..MAX_POLLS {
             own.state.swap(POLLING, Ordering::AcqRel);
             let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
-            let rested =
+            let paused =
                 (own.state).compare_exchange(POLLING, IDLE, Ordering::AcqRel, Ordering::Acquire);
-            if polled.is_ready() || rested.is_ok() {
+            if polled.is_ready() || paused.is_ok() {
                 return polled;
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! A start applies the entries after the newest snapshot again, and an entry takes several times as
 //! long as a restored node. But a snapshot writes the whole tree, so a large tree needs more
-//! entries for one, and each snapshot is followed by a rest.
+//! entries for one, and each snapshot is followed by a pause.
 //!
 //! A snapshot is due when all of these hold:
 //!
