@@ -54,7 +54,7 @@ impl Node {
 
     /// Whether it takes no requests, and keeps no time. A simulated node ends without a stop.
     pub(crate) fn has_stopped(&self) -> bool {
-        self.inner.shared.is_stopping() || self.inner.shared.is_out()
+        self.inner.shared.is_stopping() || self.inner.shared.is_stopped()
     }
 
     /// Whether it has stopped or was removed, and so keeps no session alive any more.

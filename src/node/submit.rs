@@ -255,7 +255,7 @@ impl Node {
     /// The failure of a request that finds no room. A node that has ended never makes any.
     #[cold]
     pub(super) fn no_room(&self) -> Failure {
-        if self.inner.shared.is_out() {
+        if self.inner.shared.is_stopped() {
             Failure::Stopped
         } else {
             Failure::Busy

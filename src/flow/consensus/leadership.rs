@@ -148,7 +148,7 @@ impl Engine {
         let has_leader = self.core.leader().is_some_and(|id| self.met.is_up(id));
         let is_reachable = |id| u64::from(id == own || self.met.is_up(id));
         let has_quorum = !members.voters.is_empty() && members.quorum_index(is_reachable) > 0;
-        (has_leader || has_quorum) && !self.is_out() || self.life_cycle.departure().is_some()
+        (has_leader || has_quorum) && !self.is_removed() || self.life_cycle.departure().is_some()
     }
 
     /// Whether a node that shuts down has transferred its leadership, and acknowledged the entries

@@ -129,7 +129,7 @@ impl Engine {
                 _ if self.refuses_to_wait(slot.token, committed, slot.max_wait) => {}
                 ReadLevel::Linearizable => self.confirm(slot, 0, true),
                 ReadLevel::CaughtUp => self.confirm(slot, 0, false),
-                ReadLevel::Confirmation => wants_confirmation = !self.is_out(),
+                ReadLevel::Confirmation => wants_confirmation = !self.is_removed(),
                 ReadLevel::Stale if self.core.is_excluded() => self.refuse(Token(slot.token)),
                 ReadLevel::Stale => self.answer_at(0, slot.token),
                 ReadLevel::Applied { index } => self.send_to_apply(
@@ -201,7 +201,7 @@ impl Engine {
     /// Lets the read wait for the next confirmation.
     fn confirm(&mut self, read: &ReadRequest, max_lag: u64, has_query: bool) {
         let token = read.token;
-        if self.is_out() {
+        if self.is_removed() {
             self.refuse(Token(token));
             return;
         }

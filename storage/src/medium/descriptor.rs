@@ -99,8 +99,8 @@ pub(crate) fn advice(error: &io::Error) -> Option<String> {
             "the process has reached its limit of open files, {limit}: raise the hard limit (ulimit -Hn, LimitNOFILE=) and start again"
         ));
     }
-    let is_out = |errno: Errno| error.raw_os_error() == Some(errno.raw_os_error());
-    if is_out(Errno::NFILE) {
+    let is_errno = |errno: Errno| error.raw_os_error() == Some(errno.raw_os_error());
+    if is_errno(Errno::NFILE) {
         let text =
             "the system has reached its limit of open files: raise fs.file-max and start again";
         return Some(text.into());

@@ -78,7 +78,7 @@ impl Context<'_> {
 
     /// Whether the server will not serve again by itself. As in ZooKeeper, one that has yet to join
     /// is well.
-    pub(crate) fn is_out(&self) -> bool {
+    pub(crate) fn needs_operator(&self) -> bool {
         // One that was removed before its start. One that joins looks the same only until it has
         // fetched its own entry.
         let has_left = !self.status.is_member && self.status.last > 0;
@@ -113,7 +113,7 @@ impl Context<'_> {
 
     fn tell(&self, word: &str) -> String {
         match word {
-            "ruok" if !self.is_out() => "imok".into(),
+            "ruok" if !self.needs_operator() => "imok".into(),
             "crst" => "Connection stats reset.\n".into(),
             "srst" => "Server stats reset.\n".into(),
             "isro" if self.is_serving() => "rw".into(),

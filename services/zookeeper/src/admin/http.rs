@@ -150,7 +150,9 @@ pub(crate) fn answer(request: &Request<'_>, context: &Context<'_>) -> String {
         ),
         // Probes and backup scripts look at the status alone.
         Some(name) => match word(name) {
-            Some("ruok") if context.is_out() => json_response(UNAVAILABLE, "", &run(name, context)),
+            Some("ruok") if context.needs_operator() => {
+                json_response(UNAVAILABLE, "", &run(name, context))
+            }
             Some("snap" | "rest") => json_response(UNAVAILABLE, "", &run(name, context)),
             _ => json_response(OK, "", &run(name, context)),
         },
@@ -202,7 +204,7 @@ fn run(asked: &str, context: &Context<'_>) -> Value {
     .contains(short);
     let mut answer = if needs_leader && !context.answers_queries()
         || ["snap", "rest"].contains(short)
-        || *short == "ruok" && context.is_out()
+        || *short == "ruok" && context.needs_operator()
     {
         return json!({ "command": name, "error": context.not_serving() });
     } else {

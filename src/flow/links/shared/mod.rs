@@ -265,7 +265,7 @@ impl Shared {
 
     /// Whether the node exchanges no heartbeats, because the group has nothing to do.
     pub(crate) fn is_quiescent(&self) -> bool {
-        self.consensus.role().is_quiescent() && !self.is_out()
+        self.consensus.role().is_quiescent() && !self.is_stopped()
     }
 
     /// Attaches these bytes to the node's acknowledgements. All threads are woken: a quiescent
@@ -308,7 +308,7 @@ impl Shared {
 
     pub(crate) fn health_at(&self, now_us: u64) -> Result<(), Unfit> {
         match self.consensus.health.get(now_us) {
-            _ if self.is_stopping() || self.is_out() => Err(Unfit::Stopped),
+            _ if self.is_stopping() || self.is_stopped() => Err(Unfit::Stopped),
             _ if !self.life_cycle.flags().is_member => Err(Unfit::NotMember),
             Some(reason) if reason.is_stall() => Err(reason),
             _ if self.consensus.is_healing() => Err(Unfit::Recovering),
@@ -407,12 +407,12 @@ impl Shared {
 
     /// Whether the node no longer takes part in the group, whatever role the consensus stage
     /// published last.
-    pub(crate) fn is_out(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.stop() == Stop::Now || self.ending.has_ended.load(Ordering::Acquire)
     }
 
     pub(crate) fn role(&self) -> Role {
-        if self.is_out() {
+        if self.is_stopped() {
             Role::Follower
         } else {
             self.consensus.role().role()
@@ -421,13 +421,13 @@ impl Shared {
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let leader = self.consensus.role().leader();
-        leader.filter(|_| !self.is_out())
+        leader.filter(|_| !self.is_stopped())
     }
 
     /// Term, role and leader of one moment.
     pub(crate) fn leadership(&self) -> (Term, Role, Option<NodeId>) {
         let (term, role, leader) = self.consensus.role().read();
-        if self.is_out() {
+        if self.is_stopped() {
             (term, Role::Follower, None)
         } else {
             (term, role, leader)
@@ -438,7 +438,7 @@ impl Shared {
     pub(crate) fn leader_term(&self) -> Option<Term> {
         self.apply
             .machine_term()
-            .filter(|term| self.consensus.leads(*term) && !self.is_out())
+            .filter(|term| self.consensus.leads(*term) && !self.is_stopped())
     }
 
     /// How long role, term and leader have been the same.
