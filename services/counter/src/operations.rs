@@ -1,5 +1,5 @@
 //! What the commands for keys do, and what they reply. The state machine runs them on its keyspace,
-//! and a script on its draft.
+//! and a script on its overlay.
 
 use std::ops::Deref;
 

@@ -8,8 +8,8 @@ use crate::answer::{Answer, DONE, write_answer};
 use crate::encoding::SCRIPTS;
 use crate::resp::number;
 use crate::script::call;
-use crate::script::draft::Wanted;
 use crate::script::job::{Job, Runner};
+use crate::script::overlay::Wanted;
 
 /// Runs `EVAL` with each list of arguments, the first two of which after the script are keys.
 /// Returns the replies; an empty one for a conflict.

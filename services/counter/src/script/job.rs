@@ -1,4 +1,4 @@
-//! A job: one call, or a transaction with calls. This file runs the jobs of a round on its draft.
+//! A job: one call, or a transaction with calls. This file runs the jobs of a round on its overlay.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,8 @@ use crate::operations::ReadKeys;
 use crate::resp::Writer;
 use crate::script::call::{Call, NO_SCRIPT, hex, parse_sha};
 use crate::script::claims::Ticket;
-use crate::script::draft::{Draft, MAX_STEP_BYTES, Wanted};
 use crate::script::lua::Interpreter;
+use crate::script::overlay::{MAX_STEP_BYTES, Overlay, Wanted};
 use crate::script::run::{Budget, Limit, MAX_CONFLICT_TIME, MAX_LISTING_TIME, MAX_LISTINGS};
 use crate::script::step::{Round, Step};
 
@@ -66,7 +66,7 @@ pub struct Ran {
     pub stepped: Vec<Job>,
     /// They have to run in a later round.
     pub deferred: Vec<Job>,
-    /// The log time of the draft.
+    /// The log time of the overlay.
     pub time_us: i64,
 }
 
@@ -117,15 +117,15 @@ impl Job {
             interpreter.run.exceed(Limit::Conflicts);
         }
         let run = &interpreter.run;
-        if run.draft.borrow().step_bytes() > MAX_STEP_BYTES {
+        if run.overlay.borrow().step_bytes() > MAX_STEP_BYTES {
             run.exceed(Limit::Keys);
         }
-        if run.draft.borrow().lacks_listing() {
+        if run.overlay.borrow().lacks_listing() {
             run.exceed(Limit::Listings);
             self.listing_time += self.fetch_time + run.elapsed();
         }
-        let (exceeded, mut draft) = (run.exceeded(), run.draft.borrow_mut());
-        let missed = draft.missed();
+        let (exceeded, mut overlay) = (run.exceeded(), run.overlay.borrow_mut());
+        let missed = overlay.missed();
         // That includes a listing, which would not show the keys of the round's other jobs.
         let is_too_slow = !self.is_slow && exceeded.is_some();
         if !missed.is_empty() {
@@ -133,7 +133,7 @@ impl Job {
             learned.extend(missed);
             // The steps of an earlier scan may have had other cursors.
             if !missed.listings.is_empty() {
-                learned.listings.retain(|read| draft.has_listed(read));
+                learned.listings.retain(|read| overlay.has_listed(read));
             }
         }
         let can_learn = self.learned.as_ref().is_none_or(|learned| {
@@ -145,22 +145,22 @@ impl Job {
             && exceeded != Some(Limit::Keys)
             && (!missed.listings.is_empty()
                 || !missed.is_empty() && self.refetches < MAX_REFETCHES);
-        let has_room = entry.len() + draft.step_bytes() <= MAX_ENTRY_BYTES;
+        let has_room = entry.len() + overlay.step_bytes() <= MAX_ENTRY_BYTES;
         if !can_learn {
             self.learned = Some(Box::new(missed.clone()));
         }
         self.refetches = if must_fetch { self.refetches + 1 } else { 0 };
         self.is_slow |= is_too_slow;
         if is_too_slow || must_fetch || exceeded.is_none() && !has_room {
-            draft.roll_back();
+            overlay.roll_back();
             return false;
         }
         // The empty step ends the job's claim, and keeps its place among its client's requests.
         if let Some(limit) = exceeded {
-            draft.roll_back();
+            overlay.roll_back();
             self.refuse(&limit.error());
         }
-        draft.commit(entry);
+        overlay.commit(entry);
         true
     }
 
@@ -173,8 +173,8 @@ impl Job {
     fn run(&mut self, interpreter: &mut Interpreter) {
         let (run, mut is_unchanged) = (interpreter.run.clone(), true);
         let parts = decode_transaction(&self.request, SCRIPTS, |key, watched| {
-            let mut draft = run.draft.borrow_mut();
-            let found = draft.value(key).map(|it| (it, draft.deadline_ms(key)));
+            let mut overlay = run.overlay.borrow_mut();
+            let found = overlay.value(key).map(|it| (it, overlay.deadline_ms(key)));
             is_unchanged &= found == watched.map(|it| (it.value, it.deadline_ms));
         });
         let Some(parts) = parts else {
@@ -217,22 +217,22 @@ fn add_wanted(part: &[u8], wanted: &mut Wanted) {
 /// Runs a call or a command for counters, and appends its answer.
 fn run_part(part: &[u8], interpreter: &mut Interpreter, resp3: bool, out: &mut Vec<u8>) {
     let run = interpreter.run.clone();
-    let draft = || run.draft.borrow_mut();
+    let overlay = || run.overlay.borrow_mut();
     let Some(call) = Call::decode(part) else {
-        return draft().execute(part, out);
+        return overlay().execute(part, out);
     };
     out.push(answer::VERBATIM);
     let reply = &mut Writer { out, resp3 };
     match call {
         Call::Eval(eval) => {
-            let stored = draft().script(eval.sha);
+            let stored = overlay().script(eval.sha);
             let Some(source) = eval.source.or(stored.as_deref()) else {
                 return reply.error(NO_SCRIPT);
             };
             match interpreter.compile(eval.sha, source) {
                 Ok(script) => {
                     if stored.is_none() {
-                        draft().store_script(eval.sha, source, false);
+                        overlay().store_script(eval.sha, source, false);
                     }
                     interpreter.eval(&script, eval, reply);
                 }
@@ -241,7 +241,7 @@ fn run_part(part: &[u8], interpreter: &mut Interpreter, resp3: bool, out: &mut V
         }
         Call::Load { sha, source } => match interpreter.compile(sha, source) {
             Ok(_) => {
-                draft().store_script(sha, source, true);
+                overlay().store_script(sha, source, true);
                 reply.bulk(hex(&sha).as_bytes());
             }
             Err(text) => reply.error(&text),
@@ -249,11 +249,11 @@ fn run_part(part: &[u8], interpreter: &mut Interpreter, resp3: bool, out: &mut V
         Call::Exists { names } => {
             reply.array(names.iter().count());
             for sha in names.iter().map(parse_sha) {
-                reply.integer(sha.and_then(|sha| draft().script(sha)).is_some().into());
+                reply.integer(sha.and_then(|sha| overlay().script(sha)).is_some().into());
             }
         }
         Call::Flush => {
-            draft().flush_scripts();
+            overlay().flush_scripts();
             reply.simple("OK");
         }
     }
@@ -284,14 +284,14 @@ impl Runner {
         let made = self.interpreter.take().map(Ok);
         let made = made.unwrap_or_else(|| Interpreter::new(budget));
         let mut interpreter = made.expect("the sandbox is valid Lua");
-        let draft = Draft::new(query, fetched).expect("this server's machine has answered");
+        let overlay = Overlay::new(query, fetched).expect("this server's machine has answered");
         let mut ran = Ran {
             entry: self.head(CLAIM_TIME),
             stepped: Vec::with_capacity(jobs.len()),
-            time_us: draft.now_us(),
+            time_us: overlay.now_us(),
             ..Ran::default()
         };
-        interpreter.run.draft.replace(draft);
+        interpreter.run.overlay.replace(overlay);
 
         let (start, mut is_late) = (Instant::now(), false);
         for mut job in jobs {
@@ -318,7 +318,7 @@ impl Runner {
         }
         let head = self.head(CLAIM_TIME + 2 * start.elapsed());
         ran.entry[..head.len()].copy_from_slice(&head);
-        interpreter.run.draft.take();
+        interpreter.run.overlay.take();
         if !self.is_slow && !interpreter.is_worn() {
             self.interpreter = Some(interpreter);
         }

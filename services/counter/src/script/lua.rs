@@ -125,7 +125,7 @@ impl Interpreter {
         Ok(compiled)
     }
 
-    /// Runs a script on the draft. If it exceeds a limit, the reply is incomplete.
+    /// Runs a script on the overlay. If it exceeds a limit, the reply is incomplete.
     pub fn eval(&self, script: &Compiled, eval: Eval<'_>, reply: &mut Writer<'_>) {
         if eval.is_read_only && script.declares_writes == Some(true) {
             return reply.error("ERR Can not execute a script with write flag using *_ro command.");

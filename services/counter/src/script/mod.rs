@@ -2,8 +2,8 @@
 //!
 //! A request with scripts is a *job*. A server takes its waiting jobs together, as a *round*:
 //!
-//! 1. It reads their keys and scripts from its own state, into a `draft`.
-//! 2. It runs one job after the other on that draft (`job`, `lua`). Each leaves a `step`: what it
+//! 1. It reads their keys and scripts from its own state, into a `overlay`.
+//! 2. It runs one job after the other on that overlay (`job`, `lua`). Each leaves a `step`: what it
 //!    has read, and what it has written.
 //! 3. It proposes the steps as one entry. The state machine applies each step whose reads still
 //!    hold, so the job takes effect at that place in the log. Only then does its client get the
@@ -17,11 +17,11 @@
 pub mod call;
 pub mod claims;
 mod convert;
-mod draft;
 mod job;
 pub mod library;
 mod lua;
 mod lua_pattern;
+mod overlay;
 mod redis;
 pub mod run;
 pub mod scheduler;

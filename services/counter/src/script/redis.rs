@@ -10,7 +10,7 @@ use crate::info::REDIS_VERSION;
 use crate::resp::number;
 use crate::script::call::{hex, is_call, sha_of};
 use crate::script::convert::{self, c_string, field, list, push_argument, string};
-use crate::script::draft::MAX_STEP_BYTES;
+use crate::script::overlay::MAX_STEP_BYTES;
 use crate::script::run::{Arguments, Limit, Run, raise, raise_reply};
 use crate::table::{self, NOT_A_NUMBER, wrong_arity};
 use crate::{syntax, unsupported};
@@ -167,13 +167,13 @@ fn execute(run: &Run, lua: &Lua, command: Command<'_>) -> Called {
     encoded.clear();
     answer.clear();
     command.encode(encoded);
-    let mut draft = run.draft.borrow_mut();
-    draft.execute(encoded, answer);
-    if draft.step_bytes() > MAX_STEP_BYTES {
+    let mut overlay = run.overlay.borrow_mut();
+    overlay.execute(encoded, answer);
+    if overlay.step_bytes() > MAX_STEP_BYTES {
         return Err(run.exceed(Limit::Keys));
     }
     // A listing has no likely guess, so the script stops until it is fetched.
-    if draft.lacks_listing() {
+    if overlay.lacks_listing() {
         return Err(run.exceed(Limit::Listings));
     }
     let converted = convert::to_lua(lua, Answer::decode(answer), run.resp3.get())?;
@@ -183,7 +183,7 @@ fn execute(run: &Run, lua: &Lua, command: Command<'_>) -> Called {
 fn call_without_keys(run: &Run, lua: &Lua, name: &str, args: &[&[u8]]) -> Called {
     Ok(Ok(match (name, args) {
         ("time", _) => {
-            let us = run.draft.borrow().unix_us();
+            let us = run.overlay.borrow().unix_us();
             let parts = [us / 1_000_000, us % 1_000_000];
             list(lua, parts.map(|part| string(lua, part.to_string())))?
         }

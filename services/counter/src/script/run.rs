@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use mlua::{Lua, Value};
 
-use crate::script::draft::{Draft, KEY_STEP_BYTES, MAX_STEP_BYTES};
+use crate::script::overlay::{KEY_STEP_BYTES, MAX_STEP_BYTES, Overlay};
 
 /// The name of a client's script, as Lua has it.
 pub const SCRIPT_SOURCE: &str = "@user_script";
@@ -108,7 +108,7 @@ impl Limit {
 #[derive(Debug)]
 pub struct Run {
     pub budget: Budget,
-    pub draft: RefCell<Draft>,
+    pub overlay: RefCell<Overlay>,
     pub is_read_only: Cell<bool>,
     /// Set by `redis.setresp`.
     pub resp3: Cell<bool>,
@@ -128,7 +128,7 @@ impl Run {
     pub fn new(budget: Budget) -> Self {
         Self {
             budget,
-            draft: RefCell::default(),
+            overlay: RefCell::default(),
             is_read_only: Cell::new(false),
             resp3: Cell::new(false),
             random: Cell::new(0),

@@ -26,8 +26,8 @@ use crate::answer::{ABORTED, Answer, DONE, SKIPPED};
 use crate::encoding::Keys;
 use crate::log_clock::LogClock;
 use crate::script::claims::{Claims, Owner, Ticket};
-use crate::script::draft::Wanted;
 use crate::script::job::{Job, Ran, Runner};
+use crate::script::overlay::Wanted;
 use crate::script::step::{Operations, Step};
 
 /// The completions of the two lanes have this tag and the next.

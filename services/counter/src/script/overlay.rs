@@ -1,5 +1,5 @@
-//! The *draft* of a round: a copy of the part of the state that its jobs need, with their changes.
-//! It records what the running job reads and writes, and makes that job's step of it.
+//! The *overlay* of a round: a copy of the part of the state that its jobs need, with their
+//! changes. It records what the running job reads and writes, and makes that job's step of it.
 //!
 //! A relative lifetime stays relative, and so counts from the round's entry like that of any other
 //! command. It becomes absolute when a job reads its end.
@@ -37,7 +37,7 @@ pub struct Wanted {
     pub scripts: HashSet<Sha>,
     /// Encoded reads.
     pub listings: HashSet<Vec<u8>>,
-    /// The draft has the keys as they will be after this time, unless a write comes between.
+    /// The overlay has the keys as they will be after this time, unless a write comes between.
     pub lead_ms: u16,
 }
 
@@ -75,7 +75,7 @@ impl Wanted {
 }
 
 #[derive(Debug, Default)]
-pub struct Draft {
+pub struct Overlay {
     /// The log time at which the jobs run.
     now_us: i64,
     skew_ms: i64,
@@ -133,11 +133,11 @@ struct Touch {
     has_written_lifetime: bool,
 }
 
-impl Draft {
-    /// Makes the draft from the query of [`Wanted::encode`] and its reply.
+impl Overlay {
+    /// Makes the overlay from the query of [`Wanted::encode`] and its reply.
     pub fn new(query: &[u8], reply: &[u8]) -> Option<Self> {
         let (query, mut from) = (query.get(1 + size_of::<u16>()..)?, Input(reply));
-        let mut draft = Self {
+        let mut overlay = Self {
             now_us: from.integer()?,
             skew_ms: from.integer()?,
             ..Self::default()
@@ -145,24 +145,24 @@ impl Draft {
         for (asked, answer) in Parts::new(query)?.zip(Parts::new(from.0)?) {
             if let [SOURCE, sha @ ..] = asked {
                 let source = answer.strip_prefix(&[SOURCE]).map(Rc::from);
-                draft.scripts.insert(sha.try_into().ok()?, source);
+                overlay.scripts.insert(sha.try_into().ok()?, source);
             } else if let Read::Watch { keys } = Read::decode(asked, SCRIPTS)? {
                 let count = keys.iter().count();
-                draft.places.reserve(count);
-                draft.keys.reserve(count);
+                overlay.places.reserve(count);
+                overlay.keys.reserve(count);
                 for (key, counter) in keys.iter().zip(decode_counters(answer.get(1..)?)) {
-                    let place = draft.place(key);
-                    draft.keys[place].is_guess = false;
-                    draft.keys[place].state = counter.map(|it| Stored {
+                    let place = overlay.place(key);
+                    overlay.keys[place].is_guess = false;
+                    overlay.keys[place].state = counter.map(|it| Stored {
                         value: it.value,
                         deadline: it.deadline_ms.map(Deadline::At),
                     });
                 }
             } else {
-                draft.listings.insert(asked.into(), answer.into());
+                overlay.listings.insert(asked.into(), answer.into());
             }
         }
-        Some(draft)
+        Some(overlay)
     }
 
     pub fn now_us(&self) -> i64 {
@@ -382,7 +382,7 @@ impl Draft {
     }
 }
 
-impl ReadKeys for Draft {
+impl ReadKeys for Overlay {
     fn now_ms(&self) -> i64 {
         self.now_us / 1000
     }
@@ -398,7 +398,7 @@ impl ReadKeys for Draft {
     }
 }
 
-impl WriteKeys for Draft {
+impl WriteKeys for Overlay {
     fn add(&mut self, key: &[u8], delta: i64) -> Option<i64> {
         let sum = self.value(key).unwrap_or(0).checked_add(delta)?;
         self.set(key, sum);
