@@ -148,7 +148,7 @@ const LAYERS: &[Layers] = &[
             "bench keyspace members reply table",
             "encoding help own_node",
             "script::library",
-            "answer reservations script::call script::step syntax",
+            "answer reservations script::call script::read_write_set syntax",
             "listing log_clock operations transaction",
             "machine",
             "demo machine_check",

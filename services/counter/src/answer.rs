@@ -32,7 +32,8 @@ const OUT_OF_MEMORY: u8 = 17;
 pub const NO_SUCH_KEY: u8 = 18;
 pub const TOO_MANY_SCRIPTS: u8 = 19;
 pub const VERBATIM: u8 = 20;
-/// The decision on a step that follows a conflict of its client. That of a conflict is [`ABORTED`].
+/// The decision on a read/write set that follows a conflict of its client. That of a conflict is
+/// [`ABORTED`].
 pub const SKIPPED: u8 = 21;
 
 /// A reply of the state machine.
@@ -69,7 +70,7 @@ pub enum Answer<'a> {
     /// The entry would create a key beyond the quota: nothing was applied.
     OutOfMemory(Exceeded),
     NoSuchKey,
-    /// The step would load a script beyond the limits: nothing was applied.
+    /// The read/write set would load a script beyond the limits: nothing was applied.
     TooManyScripts,
     /// The reply to a script, in the client's protocol. It is from this server, not from the log.
     Verbatim(&'a [u8]),

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use crate::answer::{Answer, values};
 use crate::encoding::{CALL, Command, Keys, LIFETIMES, Read, SCRIPTS, SetReply, decode_counters};
 use crate::keyspace::Counter;
-use crate::script::step::{Operation, Operations};
+use crate::script::read_write_set::{Operation, Operations};
 
 /// Memory and encoding overhead of a watched key, in bytes.
 pub const WATCHED_BYTES: usize = 64;
@@ -182,9 +182,9 @@ impl Watches {
     }
 
     /// The same for a script.
-    pub fn observe_step(&mut self, mut step: Operations<'_>) {
+    pub fn observe_operations(&mut self, mut operations: Operations<'_>) {
         self.changed |= !self.keys.is_empty()
-            && step.any(|operation| {
+            && operations.any(|operation| {
                 let Operation::Key { key, found, left } = operation else {
                     return false;
                 };

@@ -1,4 +1,5 @@
-//! The state machine's part of scripts: it answers the query of a round, and applies its steps.
+//! The state machine's part of scripts: it answers the query of a round, and applies its read/write
+//! sets.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,9 @@ use crate::machine::Counters;
 use crate::operations::WriteKeys;
 use crate::script::claims::{Claim, Owner, is_selective};
 use crate::script::library::Library;
-use crate::script::step::{KeyState, Operation, Operations, Round, SOURCE, Step};
+use crate::script::read_write_set::{
+    KeyState, Operation, Operations, ReadWriteSetHead, Round, SOURCE,
+};
 
 impl Counters {
     /// Answers the query of a round. `None` if it is malformed.
@@ -63,7 +66,7 @@ impl Counters {
     }
 
     /// Applies a round of `node`, after decoding it completely. The reply has a decision for each
-    /// step. `None` if the entry is malformed; then nothing has changed.
+    /// read/write set. `None` if the entry is malformed; then nothing has changed.
     #[inline(never)]
     pub(super) fn apply_round(
         &mut self,
@@ -72,29 +75,31 @@ impl Counters {
         index: Index,
         reply: &mut Vec<u8>,
     ) -> Option<()> {
-        let (round, steps) = Round::decode(entry).filter(|_| self.version >= SCRIPTS)?;
-        let is_valid = |step| Step::decode(step).is_some_and(|it| it.1.is_well_formed());
-        steps.clone().all(is_valid).then_some(())?;
+        let (round, read_write_sets) = Round::decode(entry).filter(|_| self.version >= SCRIPTS)?;
+        let is_valid = |read_write_set| {
+            ReadWriteSetHead::decode(read_write_set).is_some_and(|it| it.1.is_well_formed())
+        };
+        read_write_sets.clone().all(is_valid).then_some(())?;
         let now_ms = self.keyspace.now_ms();
         let (mut stopped_clients, mut ended) = (HashSet::default(), HashSet::default());
         let (mut conflicts, mut cost) = (Vec::new(), Cost::default());
         reply.push(answer::REPLIES);
-        for (step, operations) in steps.filter_map(Step::decode) {
+        for (read_write_set, operations) in read_write_sets.filter_map(ReadWriteSetHead::decode) {
             encode_part(reply, |decision| {
-                if stopped_clients.contains(&step.client) {
+                if stopped_clients.contains(&read_write_set.client) {
                     decision.push(answer::SKIPPED);
                 } else if let Some(failed) = self.first_conflict(operations.clone(), &mut cost) {
-                    stopped_clients.insert(step.client);
+                    stopped_clients.insert(read_write_set.client);
                     let is_listing = matches!(failed, Operation::Listing { .. });
                     if is_listing && !pattern_of(failed).is_some_and(is_selective) {
-                        ended.insert(step.job);
+                        ended.insert(read_write_set.job);
                     } else {
-                        conflicts.push((step.job, failed, operations));
+                        conflicts.push((read_write_set.job, failed, operations));
                     }
                     decision.push(answer::ABORTED);
                 } else {
-                    ended.extend(step.is_retry.then_some(step.job));
-                    self.apply_step(operations, decision);
+                    ended.extend(read_write_set.is_retry.then_some(read_write_set.job));
+                    self.apply_read_write_set(operations, decision);
                 }
             });
         }
@@ -124,7 +129,7 @@ impl Counters {
         Some(())
     }
 
-    /// The first condition of a step that does not hold at the time of its entry.
+    /// The first condition of a read/write set that does not hold at the time of its entry.
     fn first_conflict<'a>(
         &self,
         mut operations: Operations<'a>,
@@ -153,8 +158,9 @@ impl Counters {
         operations.find(|operation| !holds(*operation))
     }
 
-    /// Applies all effects of a step whose conditions hold, or none if a limit forbids one.
-    fn apply_step(&mut self, operations: Operations<'_>, decision: &mut Vec<u8>) {
+    /// Applies all effects of a read/write set whose conditions hold, or none if a limit forbids
+    /// one.
+    fn apply_read_write_set(&mut self, operations: Operations<'_>, decision: &mut Vec<u8>) {
         let (mut loads, mut is_flushed, mut creates_key) = (BTreeMap::new(), false, false);
         for operation in operations.clone() {
             match operation {

@@ -13,7 +13,7 @@ use crate::keyspace::Counter;
 use crate::machine_check::check_entries;
 use crate::script::check::check_scripts;
 use crate::script::claims::Ticket;
-use crate::script::step::{KeyState, Operation, Round, Step};
+use crate::script::read_write_set::{KeyState, Operation, ReadWriteSetHead, Round};
 use crate::skew::Report;
 use crate::syntax;
 
@@ -799,14 +799,14 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
     }
 }
 
-fn round(steps: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
+fn round(read_write_sets: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
     let mut entry = Vec::new();
     let (is_slow, claim_ms) = (false, 1000);
     Round { is_slow, claim_ms }.encode(&mut entry);
-    for (job, &(client, operations)) in (1..).zip(steps) {
+    for (job, &(client, operations)) in (1..).zip(read_write_sets) {
         encode_part(&mut entry, |out| {
             let is_retry = true;
-            Step {
+            ReadWriteSetHead {
                 job,
                 client,
                 is_retry,
@@ -829,7 +829,7 @@ fn change(key: &[u8], found: Option<i64>, left: i64) -> Operation<'_> {
 }
 
 #[test]
-fn a_step_is_applied_only_if_its_reads_hold_and_its_client_has_no_conflict() {
+fn a_read_write_set_is_applied_only_if_its_reads_hold_and_its_client_has_no_conflict() {
     let mut node = Node::new();
     node.run("set a 1 px 50");
     let entry = round(&[
@@ -875,7 +875,7 @@ fn a_listing_holds_only_while_it_is_exact_and_claims_only_the_keys_of_its_patter
         node.run("set limit:brief 1 px 50; set limit:lasting 1");
         let read = &encoded(command);
         let hash = xxhash_rust::xxh3::xxh3_64(&node.apply(read));
-        // The listing that fails comes after more patterns than a step claims.
+        // The listing that fails comes after more patterns than a read/write set claims.
         let idle = Vec::from_iter((0..10).map(|at| encoded(&format!("keys idle{at}:*"))));
         let empty = xxhash_rust::xxh3::xxh3_64(&node.apply(&idle[0]));
         let mut operations = vec![change(b"limit:lasting", Some(1), 1)];

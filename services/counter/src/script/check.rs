@@ -50,7 +50,7 @@ pub fn check_scripts(
         };
         let is_applied = decisions.next().expect("a verdict") == [DONE];
         let mut reply = Vec::new();
-        write_answer(Answer::decode(&ran.stepped[0].answer), &mut reply, resp3);
+        write_answer(Answer::decode(&ran.executed[0].answer), &mut reply, resp3);
         assert_eq!(skip_reply(&reply, resp3), Some(&[][..]), "{reply:?}");
         if is_applied { reply } else { Vec::new() }
     };

@@ -1,6 +1,6 @@
-//! Turns for contended keys. A job whose step was a conflict gets a *claim* on its keys. Each
-//! server sees that as it applies the entry, and holds back its other writes to these keys until
-//! the job is done. So servers take turns on a hot key, each with all its waiting scripts.
+//! Turns for contended keys. A job whose read/write set was a conflict gets a *claim* on its keys.
+//! Each server sees that as it applies the entry, and holds back its other writes to these keys
+//! until the job is done. So servers take turns on a hot key, each with all its waiting scripts.
 //!
 //! A listing claims the keys that match its pattern, also those that do not exist yet. No job
 //! claims all keys: a conflict with `DBSIZE` or the pattern `*` gets no claim.
@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::pattern::Pattern;
 
-/// Each write is matched with each claimed pattern, so a step claims only its first ones.
+/// Each write is matched with each claimed pattern, so a read/write set claims only its first ones.
 const MAX_PATTERNS: usize = 8;
 /// The attempts for which a slow job's claim keeps its place. The first one may still meet writes
 /// that were under way.

@@ -12,9 +12,9 @@ use crate::resp::Writer;
 use crate::script::call::{Call, NO_SCRIPT, hex, parse_sha};
 use crate::script::claims::Ticket;
 use crate::script::lua::Interpreter;
-use crate::script::overlay::{MAX_STEP_BYTES, Overlay, Wanted};
+use crate::script::overlay::{MAX_READ_WRITE_SET_BYTES, Overlay, Wanted};
+use crate::script::read_write_set::{ReadWriteSetHead, Round};
 use crate::script::run::{Budget, Limit, MAX_CONFLICT_TIME, MAX_LISTING_TIME, MAX_LISTINGS};
-use crate::script::step::{Round, Step};
 
 /// A longer request takes a good part of the quick budget before its first script.
 const MAX_QUICK_REQUEST_BYTES: usize = 16 << 10;
@@ -25,8 +25,8 @@ const QUICK_ROUND_TIME: Duration = Duration::from_millis(2);
 /// The time that a claim allows for the round trips of its job. If its server dies, the keys are
 /// delayed about as long as by an election.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
-/// After so many fetches in a row, a job's step states that its other keys are missing. A script
-/// that derives a key from the time would never find it fetched.
+/// After so many fetches in a row, a job's read/write set states that its other keys are missing. A
+/// script that derives a key from the time would never find it fetched.
 const MAX_REFETCHES: u32 = 2;
 
 #[derive(Debug)]
@@ -61,9 +61,9 @@ pub struct Job {
 /// The outcome of running the jobs of a round.
 #[derive(Debug, Default)]
 pub struct Ran {
-    /// Has a step for each of `stepped`.
+    /// Has a read/write set for each of `executed`.
     pub entry: Vec<u8>,
-    pub stepped: Vec<Job>,
+    pub executed: Vec<Job>,
     /// They have to run in a later round.
     pub deferred: Vec<Job>,
     /// The log time of the overlay.
@@ -106,7 +106,8 @@ impl Job {
         }
     }
 
-    /// Runs the job, and appends the operations of its step. Returns false if it is deferred.
+    /// Runs the job, and appends the operations of its read/write set. Returns false if it is
+    /// deferred.
     fn attempt(&mut self, interpreter: &mut Interpreter, entry: &mut Vec<u8>) -> bool {
         interpreter.begin(self.seed);
         self.answer.clear();
@@ -117,7 +118,7 @@ impl Job {
             interpreter.run.exceed(Limit::Conflicts);
         }
         let run = &interpreter.run;
-        if run.overlay.borrow().step_bytes() > MAX_STEP_BYTES {
+        if run.overlay.borrow().read_write_set_bytes() > MAX_READ_WRITE_SET_BYTES {
             run.exceed(Limit::Keys);
         }
         if run.overlay.borrow().lacks_listing() {
@@ -137,7 +138,7 @@ impl Job {
             }
         }
         let can_learn = self.learned.as_ref().is_none_or(|learned| {
-            learned.keys.len() <= MAX_STEP_BYTES
+            learned.keys.len() <= MAX_READ_WRITE_SET_BYTES
                 && learned.listings.len() <= MAX_LISTINGS
                 && self.listing_time < MAX_LISTING_TIME
         });
@@ -145,7 +146,7 @@ impl Job {
             && exceeded != Some(Limit::Keys)
             && (!missed.listings.is_empty()
                 || !missed.is_empty() && self.refetches < MAX_REFETCHES);
-        let has_room = entry.len() + overlay.step_bytes() <= MAX_ENTRY_BYTES;
+        let has_room = entry.len() + overlay.read_write_set_bytes() <= MAX_ENTRY_BYTES;
         if !can_learn {
             self.learned = Some(Box::new(missed.clone()));
         }
@@ -155,7 +156,8 @@ impl Job {
             overlay.roll_back();
             return false;
         }
-        // The empty step ends the job's claim, and keeps its place among its client's requests.
+        // The empty read/write set ends the job's claim, and keeps its place among its client's
+        // requests.
         if let Some(limit) = exceeded {
             overlay.roll_back();
             self.refuse(&limit.error());
@@ -287,7 +289,7 @@ impl Runner {
         let overlay = Overlay::new(query, fetched).expect("this server's machine has answered");
         let mut ran = Ran {
             entry: self.head(CLAIM_TIME),
-            stepped: Vec::with_capacity(jobs.len()),
+            executed: Vec::with_capacity(jobs.len()),
             time_us: overlay.now_us(),
             ..Ran::default()
         };
@@ -295,24 +297,24 @@ impl Runner {
 
         let (start, mut is_late) = (Instant::now(), false);
         for mut job in jobs {
-            let step_at = ran.entry.len();
-            let mut is_stepped = !is_late && ran.deferred.iter().all(|it| it.client != job.client);
-            if is_stepped {
+            let set_at = ran.entry.len();
+            let mut is_executed = !is_late && ran.deferred.iter().all(|it| it.client != job.client);
+            if is_executed {
                 encode_part(&mut ran.entry, |out| {
-                    let step = Step {
+                    let read_write_set = ReadWriteSetHead {
                         job: job.id,
                         client: job.client,
                         is_retry: job.conflict_time.is_some(),
                     };
-                    step.encode(out);
-                    is_stepped = job.attempt(&mut interpreter, out);
+                    read_write_set.encode(out);
+                    is_executed = job.attempt(&mut interpreter, out);
                 });
                 is_late = start.elapsed() > QUICK_ROUND_TIME;
             }
-            if is_stepped {
-                ran.stepped.push(job);
+            if is_executed {
+                ran.executed.push(job);
             } else {
-                ran.entry.truncate(step_at);
+                ran.entry.truncate(set_at);
                 ran.deferred.push(job);
             }
         }
@@ -338,8 +340,8 @@ impl Runner {
 }
 
 impl Ran {
-    /// The encoded steps.
-    pub fn steps(&self) -> Parts<'_> {
+    /// The encoded read/write sets.
+    pub fn read_write_sets(&self) -> Parts<'_> {
         let round = Request::decode(&self.entry).and_then(|(_, entry)| Round::decode(entry));
         round.expect("the runner has encoded it").1
     }

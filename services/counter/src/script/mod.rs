@@ -3,13 +3,13 @@
 //! A request with scripts is a *job*. A server takes its waiting jobs together, as a *round*:
 //!
 //! 1. It reads their keys and scripts from its own state, into a `overlay`.
-//! 2. It runs one job after the other on that overlay (`job`, `lua`). Each leaves a `step`: what it
-//!    has read, and what it has written.
-//! 3. It proposes the steps as one entry. The state machine applies each step whose reads still
-//!    hold, so the job takes effect at that place in the log. Only then does its client get the
-//!    reply.
-//! 4. Any other step is a *conflict*, and its job runs again. Meanwhile all servers hold back new
-//!    writes to its keys (`claims`), so a job cannot starve.
+//! 2. It runs one job after the other on that overlay (`job`, `lua`). Each leaves a
+//!    `read_write_set`: what it has read, and what it has written.
+//! 3. It proposes the read/write sets as one entry. The state machine applies each read/write set
+//!    whose reads still hold, so the job takes effect at that place in the log. Only then does its
+//!    client get the reply.
+//! 4. Any other read/write set is a *conflict*, and its job runs again. Meanwhile all servers hold
+//!    back new writes to its keys (`claims`), so a job cannot starve.
 //!
 //! Rounds run on the thread of the clients, with a small budget for each job. A job that exceeds it
 //! has had no effect, and starts again on a thread of its own, with the full limits (`scheduler`).
@@ -22,10 +22,10 @@ pub mod library;
 mod lua;
 mod lua_pattern;
 mod overlay;
+pub mod read_write_set;
 mod redis;
 pub mod run;
 pub mod scheduler;
-pub mod step;
 mod strings;
 
 #[cfg(any(test, feature = "fuzzing"))]

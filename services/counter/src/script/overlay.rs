@@ -1,5 +1,5 @@
 //! The *overlay* of a round: a copy of the part of the state that its jobs need, with their
-//! changes. It records what the running job reads and writes, and makes that job's step of it.
+//! changes. It records what the running job reads and writes, as that job's read/write set.
 //!
 //! A relative lifetime stays relative, and so counts from the round's entry like that of any other
 //! command. It becomes absolute when a job reads its end.
@@ -21,13 +21,13 @@ use crate::limits::MAX_ENTRY_BYTES;
 use crate::operations::{self, ReadKeys, WriteKeys};
 use crate::pattern::Pattern;
 use crate::script::library::Sha;
-use crate::script::step::{KeyState, Operation, SOURCE};
+use crate::script::read_write_set::{KeyState, Operation, SOURCE};
 use crate::store;
 
-/// The limit for the step of one job. The rest of an entry is for the heads.
-pub const MAX_STEP_BYTES: usize = MAX_ENTRY_BYTES - 1024;
-/// The most bytes that a step has for a key, beside its name.
-pub const KEY_STEP_BYTES: usize = 40;
+/// The limit for the read/write set of one job. The rest of an entry is for the heads.
+pub const MAX_READ_WRITE_SET_BYTES: usize = MAX_ENTRY_BYTES - 1024;
+/// The most bytes that a read/write set has for a key, beside its name.
+pub const KEY_OVERHEAD_BYTES: usize = 40;
 
 /// What a round has to fetch.
 #[derive(Clone, Debug, Default)]
@@ -100,7 +100,7 @@ struct Key {
     name: Rc<[u8]>,
     /// After the earlier jobs of the round.
     state: Option<Stored>,
-    /// Neither fetched, nor a condition of an earlier step.
+    /// Neither fetched, nor a condition of an earlier read/write set.
     is_guess: bool,
     /// Its place in [`Record::touches`].
     touch: Option<usize>,
@@ -112,7 +112,7 @@ struct Record {
     touches: Vec<Touch>,
     /// The encoded operations that concern no key.
     operations: Vec<u8>,
-    /// The most bytes that the touches take in the step.
+    /// The most bytes that the touches take in the read/write set.
     touch_bytes: usize,
     /// The scripts that it has asked for or stored, as they are now.
     scripts: HashMap<Sha, Option<Rc<[u8]>>>,
@@ -295,13 +295,13 @@ impl Overlay {
         self.job.lacks_listing
     }
 
-    /// The most bytes of the running job's step.
-    pub fn step_bytes(&self) -> usize {
+    /// The most bytes of the running job's read/write set.
+    pub fn read_write_set_bytes(&self) -> usize {
         self.job.touch_bytes + self.job.operations.len()
     }
 
-    /// Ends the running job. Appends the operations of its step, and lets later jobs see its
-    /// effects.
+    /// Ends the running job. Appends the operations of its read/write set, and lets later jobs see
+    /// its effects.
     pub fn commit(&mut self, out: &mut Vec<u8>) {
         for touch in &self.job.touches {
             let key = &mut self.keys[touch.place];
@@ -366,7 +366,7 @@ impl Overlay {
         let (key, job) = (&mut self.keys[place], &mut self.job);
         let at = *key.touch.get_or_insert(job.touches.len());
         if at == job.touches.len() {
-            job.touch_bytes += name.len() + KEY_STEP_BYTES;
+            job.touch_bytes += name.len() + KEY_OVERHEAD_BYTES;
             if key.is_guess {
                 encode_key(&mut job.missed.keys, name);
             }

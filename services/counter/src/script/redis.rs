@@ -10,7 +10,7 @@ use crate::info::REDIS_VERSION;
 use crate::resp::number;
 use crate::script::call::{hex, is_call, sha_of};
 use crate::script::convert::{self, c_string, field, list, push_argument, string};
-use crate::script::overlay::MAX_STEP_BYTES;
+use crate::script::overlay::MAX_READ_WRITE_SET_BYTES;
 use crate::script::run::{Arguments, Limit, Run, raise, raise_reply};
 use crate::table::{self, NOT_A_NUMBER, wrong_arity};
 use crate::{syntax, unsupported};
@@ -114,7 +114,7 @@ fn call(run: &Run, lua: &Lua, values: &[Value]) -> Called {
             let text = "ERR Lua redis lib command arguments must be strings or integers";
             return Ok(Err(text.into()));
         }
-        if bytes.len() > run.budget.memory_bytes.min(MAX_STEP_BYTES) {
+        if bytes.len() > run.budget.memory_bytes.min(MAX_READ_WRITE_SET_BYTES) {
             return Err(run.exceed(Limit::Keys));
         }
         ends.push(bytes.len());
@@ -169,7 +169,7 @@ fn execute(run: &Run, lua: &Lua, command: Command<'_>) -> Called {
     command.encode(encoded);
     let mut overlay = run.overlay.borrow_mut();
     overlay.execute(encoded, answer);
-    if overlay.step_bytes() > MAX_STEP_BYTES {
+    if overlay.read_write_set_bytes() > MAX_READ_WRITE_SET_BYTES {
         return Err(run.exceed(Limit::Keys));
     }
     // A listing has no likely guess, so the script stops until it is fetched.

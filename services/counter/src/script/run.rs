@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use mlua::{Lua, Value};
 
-use crate::script::overlay::{KEY_STEP_BYTES, MAX_STEP_BYTES, Overlay};
+use crate::script::overlay::{KEY_OVERHEAD_BYTES, MAX_READ_WRITE_SET_BYTES, Overlay};
 
 /// The name of a client's script, as Lua has it.
 pub const SCRIPT_SOURCE: &str = "@user_script";
@@ -94,8 +94,8 @@ impl Limit {
                 );
             }
             Self::Keys => format!(
-                "{} KiB for the keys that it uses, with {KEY_STEP_BYTES} extra bytes for each",
-                MAX_STEP_BYTES >> 10
+                "{} KiB for the keys that it uses, with {KEY_OVERHEAD_BYTES} extra bytes for each",
+                MAX_READ_WRITE_SET_BYTES >> 10
             ),
         };
         format!(

@@ -28,7 +28,7 @@ use crate::log_clock::LogClock;
 use crate::script::claims::{Claims, Owner, Ticket};
 use crate::script::job::{Job, Ran, Runner};
 use crate::script::overlay::Wanted;
-use crate::script::step::{Operations, Step};
+use crate::script::read_write_set::{Operations, ReadWriteSetHead};
 
 /// The completions of the two lanes have this tag and the next.
 pub const FIRST_TAG: u64 = u64::MAX - 1;
@@ -46,8 +46,8 @@ const STACK_BYTES: usize = 8 << 20;
 /// The connections, as the scheduler sees them.
 pub trait Clients {
     fn is_connected(&mut self, tag: u64) -> bool;
-    /// A job is done: `answer` is encoded as by the state machine, and `step` was applied.
-    fn reply(&mut self, tag: u64, answer: &[u8], step: Operations<'_>);
+    /// A job is done: `answer` is encoded as by the state machine, and `operations` were applied.
+    fn reply(&mut self, tag: u64, answer: &[u8], operations: Operations<'_>);
     fn fail(&mut self, tag: u64, error: &RequestError);
 }
 
@@ -207,7 +207,7 @@ impl Scheduler {
                 self.settle(ran, index, &reply, took.unwrap_or_default(), clients);
             }
             (
-                Phase::Fetching { jobs, .. } | Phase::Proposed(Ran { stepped: jobs, .. }),
+                Phase::Fetching { jobs, .. } | Phase::Proposed(Ran { executed: jobs, .. }),
                 Some((Err(error), _)),
             ) => self.refuse(jobs, &error, clients),
             (phase, _) => {
@@ -300,16 +300,16 @@ impl Scheduler {
 
     fn propose(&mut self, lane: usize, mut ran: Ran, clients: &mut impl Clients) {
         self.put_back(std::mem::take(&mut ran.deferred));
-        if ran.stepped.is_empty() {
+        if ran.executed.is_empty() {
             return;
         }
         match (self.node).propose_to(self.queue, FIRST_TAG + lane as u64, &ran.entry) {
             Ok(()) => self.lanes[lane].phase = Phase::Proposed(ran),
-            Err(error) => self.refuse(ran.stepped, &error.into(), clients),
+            Err(error) => self.refuse(ran.executed, &error.into(), clients),
         }
     }
 
-    /// Passes on the state machine's decision on each step.
+    /// Passes on the state machine's decision on each read/write set.
     fn settle(
         &mut self,
         mut ran: Ran,
@@ -323,9 +323,10 @@ impl Scheduler {
             Answer::Replies(decisions) => Some(decisions),
             _ => None,
         };
-        let (jobs, mut conflicts) = (std::mem::take(&mut ran.stepped), Vec::new());
-        for (mut job, step) in jobs.into_iter().zip(ran.steps()) {
-            let (_, operations) = Step::decode(step).expect("the runner has encoded it");
+        let (jobs, mut conflicts) = (std::mem::take(&mut ran.executed), Vec::new());
+        for (mut job, read_write_set) in jobs.into_iter().zip(ran.read_write_sets()) {
+            let (_, operations) =
+                ReadWriteSetHead::decode(read_write_set).expect("the runner has encoded it");
             match decisions.as_mut().and_then(Iterator::next).unwrap_or(reply) {
                 [DONE] => clients.reply(job.tag, &job.answer, operations),
                 [ABORTED] => {
@@ -389,7 +390,7 @@ impl Worker {
             for mut round in received {
                 (round.jobs.iter_mut()).for_each(|job| job.fetch_time = round.start.elapsed());
                 let mut ran = Runner::new(true).run(round.jobs, &round.query, &round.fetched);
-                if let [job] = &mut ran.stepped[..] {
+                if let [job] = &mut ran.executed[..] {
                     let took = round.start.elapsed();
                     let early_us = u64::try_from(ran.time_us - clock.now_us()).unwrap_or(0);
                     std::thread::sleep(Duration::from_micros(early_us).min(job.lead));

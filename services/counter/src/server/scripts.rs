@@ -10,9 +10,9 @@ use crate::connection::Connection;
 use crate::encoding::{Command, SCRIPTS, decode_transaction};
 use crate::resp::Writer;
 use crate::script::claims::Ticket;
+use crate::script::read_write_set::Operations;
 use crate::script::run::NOT_APPLIED;
 use crate::script::scheduler::Clients;
-use crate::script::step::Operations;
 use crate::server::{Server, connection_of, tag, untag};
 
 /// A round has two phases on a driven node, and the next round begins after them.
@@ -82,12 +82,12 @@ impl Clients for Connections<'_> {
         connection_of(self.slots, tag).is_some_and(|it| !it.is_cut_off)
     }
 
-    fn reply(&mut self, tag: u64, answer: &[u8], step: Operations<'_>) {
+    fn reply(&mut self, tag: u64, answer: &[u8], operations: Operations<'_>) {
         let (index, _, number) = untag(tag);
         let Some(connection) = connection_of(self.slots, tag) else {
             return;
         };
-        connection.client.watches.observe_step(step);
+        connection.client.watches.observe_operations(operations);
         if connection.has_local_commands() {
             return self.executed.push((tag, answer.into()));
         }

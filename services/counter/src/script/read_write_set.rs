@@ -1,8 +1,8 @@
 //! The log entry of a round, and the query that precedes it. Deadlines are in log time.
 //!
 //! ```text
-//! entry:  ROUND │ is slow: u8 │ claim ms: u32 │ for each:  length: u32 │ step
-//! step:   job: u64 │ client: u16 │ is a retry: u8 │ operations
+//! entry:  ROUND │ is slow: u8 │ claim ms: u32 │ for each:  length: u32 │ set
+//! set:    job: u64 │ client: u16 │ is a retry: u8 │ operations
 //! query:  FETCH │ lead in ms: u16 │ for each:  length: u32 │ (SOURCE │ SHA-1), or a read
 //! reply:  log time in µs: i64 │ skew ms: i64 │ for each:  length: u32 │ source or answer
 //! ```
@@ -28,27 +28,27 @@ pub struct Round {
     pub claim_ms: u32,
 }
 
-/// The head of a step.
+/// The head of a read/write set.
 #[derive(Clone, Copy, Debug)]
-pub struct Step {
+pub struct ReadWriteSetHead {
     /// Identifies the job on its server.
     pub job: u64,
-    /// After a conflict, the later steps of this client in the entry are left out.
+    /// After a conflict, the later read/write sets of this client in the entry are left out.
     pub client: u16,
     /// The job may have a claim.
     pub is_retry: bool,
 }
 
-/// A key as a step has found or left it.
+/// A key as a read/write set has found or left it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState {
     /// `None`: the key is missing.
     pub value: Option<i64>,
-    /// `Kept`: the step has not read it, or not changed it.
+    /// `Kept`: the read/write set has not read it, or not changed it.
     pub lifetime: Lifetime,
 }
 
-/// A condition or an effect. All conditions of a step concern the state before it.
+/// A condition or an effect. All conditions of a read/write set concern the state before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation<'a> {
     Key {
@@ -79,7 +79,7 @@ impl Round {
         out.extend_from_slice(&self.claim_ms.to_le_bytes());
     }
 
-    /// Returns the head and the encoded steps.
+    /// Returns the head and the encoded read/write sets.
     pub fn decode(entry: &[u8]) -> Option<(Self, Parts<'_>)> {
         let mut from = Input(entry.strip_prefix(&[ROUND])?);
         let round = Self {
@@ -90,7 +90,7 @@ impl Round {
     }
 }
 
-impl Step {
+impl ReadWriteSetHead {
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.job.to_le_bytes());
         out.extend_from_slice(&self.client.to_le_bytes());
@@ -99,12 +99,12 @@ impl Step {
 
     pub fn decode(bytes: &[u8]) -> Option<(Self, Operations<'_>)> {
         let mut from = Input(bytes);
-        let step = Self {
+        let read_write_set = Self {
             job: u64::from_le_bytes(from.array()?),
             client: u16::from_le_bytes(from.array()?),
             is_retry: from.flag()?,
         };
-        Some((step, Operations(from.0)))
+        Some((read_write_set, Operations(from.0)))
     }
 }
 
