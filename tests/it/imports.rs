@@ -144,7 +144,7 @@ const LAYERS: &[Layers] = &[
         sources: "services/counter/src",
         order: &[
             "access cluster guard join limits pattern resp saves servers shard skew trim unsupported",
-            "errors script::claims store",
+            "errors script::advisory_locks store",
             "bench keyspace members reply table",
             "encoding help own_node",
             "script::library",

@@ -29,7 +29,7 @@ use crate::answer::{Answer, BY_ESTIMATED_TIME, MALFORMED};
 use crate::client::Client;
 use crate::errors::HEAD_BYTES;
 use crate::resp::Parser;
-use crate::script::claims::Ticket;
+use crate::script::advisory_locks::Ticket;
 use crate::transaction::Locals;
 
 /// Limit of outstanding requests per connection; at the limit it is not read further.
@@ -100,7 +100,7 @@ pub struct Connection {
     has_jobs: bool,
     /// The local commands of the outstanding `EXEC`; no further request starts.
     pub locals: Locals,
-    /// Of the next request, if it has waited for a claim.
+    /// Of the next request, if it has waited for an advisory lock.
     pub ticket: Ticket,
     /// The beginnings of the error replies that the server has not counted yet.
     pub errors: Vec<Box<[u8]>>,

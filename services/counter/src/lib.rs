@@ -688,7 +688,7 @@ fn start(
     let start = |builder: Builder| {
         let counters = machine::Counters::default();
         let (key_counts, clock) = (counters.counts(), counters.clock());
-        let (usage, claims) = (counters.usage(), counters.claims());
+        let (usage, advisory_locks) = (counters.usage(), counters.advisory_locks());
         let machine = Sessions::new(counters, SessionLimits::default());
         let sessions = machine.metrics();
         let (node, driver) = if args.threads.is_driven() {
@@ -704,7 +704,7 @@ fn start(
             key_counts,
             clock,
             usage,
-            claims,
+            advisory_locks,
         })
     };
     match start(builder()) {

@@ -47,7 +47,7 @@ use crate::keyspace::{Keyspace, View};
 use crate::listing::{self, Cost};
 use crate::log_clock::LogClock;
 use crate::operations;
-use crate::script::claims::Claims;
+use crate::script::advisory_locks::AdvisoryLocks;
 use crate::script::library::Library;
 use crate::servers::Servers;
 use crate::skew::Skew;
@@ -72,7 +72,7 @@ pub struct Counters {
     quota: Quota,
     library: Library,
     /// No reply depends on them.
-    claims: Claims,
+    advisory_locks: AdvisoryLocks,
     version: u16,
     counts: Arc<KeyCounts>,
     usage: Usage,
@@ -260,8 +260,8 @@ impl Counters {
         self.clock.clone()
     }
 
-    pub fn claims(&self) -> Claims {
-        self.claims.clone()
+    pub fn advisory_locks(&self) -> AdvisoryLocks {
+        self.advisory_locks.clone()
     }
 
     fn set_ties(&mut self) {

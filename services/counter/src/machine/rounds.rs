@@ -12,7 +12,7 @@ use crate::encoding::{Keys, Lifetime, Parts, Read, SCRIPTS, encode_part};
 use crate::listing::{self, Cost};
 use crate::machine::Counters;
 use crate::operations::WriteKeys;
-use crate::script::claims::{Claim, Owner, is_selective};
+use crate::script::advisory_locks::{AdvisoryLock, Owner, is_selective};
 use crate::script::library::Library;
 use crate::script::read_write_set::{
     KeyState, Operation, Operations, ReadWriteSetHead, Round, SOURCE,
@@ -104,17 +104,17 @@ impl Counters {
             });
         }
         if !ended.is_empty() || !conflicts.is_empty() {
-            self.claims.end(node, &ended, now_ms);
+            self.advisory_locks.end(node, &ended, now_ms);
         }
         for (job, failed, operations) in conflicts {
-            let claim = Claim {
+            let lock = AdvisoryLock {
                 owner: Owner {
                     node,
                     is_slow: round.is_slow,
                 },
                 job,
                 index,
-                end_ms: now_ms + i64::from(round.claim_ms),
+                end_ms: now_ms + i64::from(round.lock_ms),
             };
             let keys = operations.clone().filter_map(|operation| match operation {
                 Operation::Key { key, .. } => Some(key),
@@ -124,7 +124,7 @@ impl Counters {
                 .into_iter()
                 .chain(operations)
                 .filter_map(pattern_of);
-            self.claims.add(claim, keys, patterns);
+            self.advisory_locks.add(lock, keys, patterns);
         }
         Some(())
     }

@@ -11,8 +11,8 @@ use crate::commands::write_reply;
 use crate::encoding::{Lifetime, encode_transaction};
 use crate::keyspace::Counter;
 use crate::machine_check::check_entries;
+use crate::script::advisory_locks::Ticket;
 use crate::script::check::check_scripts;
-use crate::script::claims::Ticket;
 use crate::script::read_write_set::{KeyState, Operation, ReadWriteSetHead, Round};
 use crate::skew::Report;
 use crate::syntax;
@@ -801,8 +801,8 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
 
 fn round(read_write_sets: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
     let mut entry = Vec::new();
-    let (is_slow, claim_ms) = (false, 1000);
-    Round { is_slow, claim_ms }.encode(&mut entry);
+    let (is_slow, lock_ms) = (false, 1000);
+    Round { is_slow, lock_ms }.encode(&mut entry);
     for (job, &(client, operations)) in (1..).zip(read_write_sets) {
         encode_part(&mut entry, |out| {
             let is_retry = true;
@@ -847,11 +847,11 @@ fn a_read_write_set_is_applied_only_if_its_reads_hold_and_its_client_has_no_conf
     let decisions = decisions.map(|it| [1, 0, 0, 0, it]);
     assert_eq!(node.apply(&entry)[1..], *decisions.as_flattened());
     assert_eq!(node.run("mget a b c; pttl a"), "*3 3 _ _; :50");
-    assert!(node.counters.claims.has_any());
+    assert!(node.counters.advisory_locks.has_any());
 
     let retry = round(&[(1, &[]), (2, &[change(b"a", Some(3), 4)])]);
     assert_eq!(text(node.apply(&retry)), "*2 +OK +OK");
-    assert!(!node.counters.claims.has_any());
+    assert!(!node.counters.advisory_locks.has_any());
     node.wait_ms(51);
     let late = round(&[(1, &[change(b"a", Some(4), 5)])]);
     assert_eq!(text(node.apply(&late)), "*1 _", "the key has expired");
@@ -863,8 +863,8 @@ fn a_read_write_set_is_applied_only_if_its_reads_hold_and_its_client_has_no_conf
 }
 
 #[test]
-fn a_listing_holds_only_while_it_is_exact_and_claims_only_the_keys_of_its_pattern() {
-    for (command, is_claimed) in [
+fn a_listing_holds_only_while_it_is_exact_and_locks_only_the_keys_of_its_pattern() {
+    for (command, is_locked) in [
         ("keys limit:*", true),
         ("scan 0 match limit:*", true),
         ("keys *", false),
@@ -875,7 +875,7 @@ fn a_listing_holds_only_while_it_is_exact_and_claims_only_the_keys_of_its_patter
         node.run("set limit:brief 1 px 50; set limit:lasting 1");
         let read = &encoded(command);
         let hash = xxhash_rust::xxh3::xxh3_64(&node.apply(read));
-        // The listing that fails comes after more patterns than a read/write set claims.
+        // The listing that fails comes after more patterns than a job locks.
         let idle = Vec::from_iter((0..10).map(|at| encoded(&format!("keys idle{at}:*"))));
         let empty = xxhash_rust::xxh3::xxh3_64(&node.apply(&idle[0]));
         let mut operations = vec![change(b"limit:lasting", Some(1), 1)];
@@ -891,13 +891,13 @@ fn a_listing_holds_only_while_it_is_exact_and_claims_only_the_keys_of_its_patter
         assert_eq!(text(node.apply(&entry)), "*1 _", "{command}");
         let waits = |key: &[u8]| {
             let (ticket, now_ms) = (&mut Ticket::default(), node.counters.keyspace.now_ms());
-            (node.counters.claims).delay([key].into_iter(), None, ticket, now_ms)
+            (node.counters.advisory_locks).delay([key].into_iter(), None, ticket, now_ms)
         };
         assert!(!waits(b"other"), "{command}");
-        assert_eq!(waits(b"limit:new"), is_claimed, "{command}");
-        assert_eq!(waits(b"limit:lasting"), is_claimed, "{command}");
+        assert_eq!(waits(b"limit:new"), is_locked, "{command}");
+        assert_eq!(waits(b"limit:lasting"), is_locked, "{command}");
         node.apply(&round(&[(1, &[])]));
-        assert!(!node.counters.claims.has_any());
+        assert!(!node.counters.advisory_locks.has_any());
     }
 }
 

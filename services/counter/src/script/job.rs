@@ -9,8 +9,8 @@ use crate::encoding::{Command, Parts, Read, SCRIPTS, decode_transaction, encode_
 use crate::limits::MAX_ENTRY_BYTES;
 use crate::operations::ReadKeys;
 use crate::resp::Writer;
+use crate::script::advisory_locks::Ticket;
 use crate::script::call::{Call, NO_SCRIPT, hex, parse_sha};
-use crate::script::claims::Ticket;
 use crate::script::lua::Interpreter;
 use crate::script::overlay::{MAX_READ_WRITE_SET_BYTES, Overlay, Wanted};
 use crate::script::read_write_set::{ReadWriteSetHead, Round};
@@ -22,9 +22,9 @@ const MAX_QUICK_REQUEST_BYTES: usize = 16 << 10;
 const USUAL_ANSWER_BYTES: usize = 64;
 /// After this time, a quick round leaves its other jobs to the next one.
 const QUICK_ROUND_TIME: Duration = Duration::from_millis(2);
-/// The time that a claim allows for the round trips of its job. If its server dies, the keys are
-/// delayed about as long as by an election.
-const CLAIM_TIME: Duration = Duration::from_secs(1);
+/// The time that an advisory lock allows for the round trips of its job. If its server dies, the
+/// keys are delayed about as long as by an election.
+const LOCK_TIME: Duration = Duration::from_secs(1);
 /// After so many fetches in a row, a job's read/write set states that its other keys are missing. A
 /// script that derives a key from the time would never find it fetched.
 const MAX_REFETCHES: u32 = 2;
@@ -156,8 +156,8 @@ impl Job {
             overlay.roll_back();
             return false;
         }
-        // The empty read/write set ends the job's claim, and keeps its place among its client's
-        // requests.
+        // The empty read/write set ends the job's advisory lock, and keeps its place among its
+        // client's requests.
         if let Some(limit) = exceeded {
             overlay.roll_back();
             self.refuse(&limit.error());
@@ -288,7 +288,7 @@ impl Runner {
         let mut interpreter = made.expect("the sandbox is valid Lua");
         let overlay = Overlay::new(query, fetched).expect("this server's machine has answered");
         let mut ran = Ran {
-            entry: self.head(CLAIM_TIME),
+            entry: self.head(LOCK_TIME),
             executed: Vec::with_capacity(jobs.len()),
             time_us: overlay.now_us(),
             ..Ran::default()
@@ -318,7 +318,7 @@ impl Runner {
                 ran.deferred.push(job);
             }
         }
-        let head = self.head(CLAIM_TIME + 2 * start.elapsed());
+        let head = self.head(LOCK_TIME + 2 * start.elapsed());
         ran.entry[..head.len()].copy_from_slice(&head);
         interpreter.run.overlay.take();
         if !self.is_slow && !interpreter.is_worn() {
@@ -327,12 +327,12 @@ impl Runner {
         ran
     }
 
-    fn head(&self, claim_time: Duration) -> Vec<u8> {
+    fn head(&self, lock_time: Duration) -> Vec<u8> {
         let mut head = Vec::new();
         Request::Plain.encode(&mut head);
         let round = Round {
             is_slow: self.is_slow,
-            claim_ms: claim_time.as_millis() as u32,
+            lock_ms: lock_time.as_millis() as u32,
         };
         round.encode(&mut head);
         head

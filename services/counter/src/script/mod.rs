@@ -9,13 +9,13 @@
 //!    whose reads still hold, so the job takes effect at that place in the log. Only then does its
 //!    client get the reply.
 //! 4. Any other read/write set is a *conflict*, and its job runs again. Meanwhile all servers hold
-//!    back new writes to its keys (`claims`), so a job cannot starve.
+//!    back new writes to its keys (`advisory_locks`), so a job cannot starve.
 //!
 //! Rounds run on the thread of the clients, with a small budget for each job. A job that exceeds it
 //! has had no effect, and starts again on a thread of its own, with the full limits (`scheduler`).
 
+pub mod advisory_locks;
 pub mod call;
-pub mod claims;
 mod convert;
 mod job;
 pub mod library;

@@ -1,7 +1,7 @@
 //! The log entry of a round, and the query that precedes it. Deadlines are in log time.
 //!
 //! ```text
-//! entry:  ROUND │ is slow: u8 │ claim ms: u32 │ for each:  length: u32 │ set
+//! entry:  ROUND │ is slow: u8 │ lock ms: u32 │ for each:  length: u32 │ set
 //! set:    job: u64 │ client: u16 │ is a retry: u8 │ operations
 //! query:  FETCH │ lead in ms: u16 │ for each:  length: u32 │ (SOURCE │ SHA-1), or a read
 //! reply:  log time in µs: i64 │ skew ms: i64 │ for each:  length: u32 │ source or answer
@@ -24,8 +24,8 @@ const FLUSH_SCRIPTS: u8 = 5;
 pub struct Round {
     /// Which of its server's two sequences of rounds it belongs to.
     pub is_slow: bool,
-    /// How long the claim of a conflict lasts at most.
-    pub claim_ms: u32,
+    /// How long the advisory lock of a conflict lasts at most.
+    pub lock_ms: u32,
 }
 
 /// The head of a read/write set.
@@ -35,7 +35,7 @@ pub struct ReadWriteSetHead {
     pub job: u64,
     /// After a conflict, the later read/write sets of this client in the entry are left out.
     pub client: u16,
-    /// The job may have a claim.
+    /// The job may have an advisory lock.
     pub is_retry: bool,
 }
 
@@ -76,7 +76,7 @@ pub enum Operation<'a> {
 impl Round {
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend([ROUND, self.is_slow.into()]);
-        out.extend_from_slice(&self.claim_ms.to_le_bytes());
+        out.extend_from_slice(&self.lock_ms.to_le_bytes());
     }
 
     /// Returns the head and the encoded read/write sets.
@@ -84,7 +84,7 @@ impl Round {
         let mut from = Input(entry.strip_prefix(&[ROUND])?);
         let round = Self {
             is_slow: from.flag()?,
-            claim_ms: u32::from_le_bytes(from.array()?),
+            lock_ms: u32::from_le_bytes(from.array()?),
         };
         Some((round, Parts::new(from.0)?))
     }

@@ -68,8 +68,8 @@ pub enum Limit {
 pub const MAX_LISTINGS: usize = 256;
 /// The time of the runs that stop for a listing. The other slow jobs wait meanwhile.
 pub const MAX_LISTING_TIME: Duration = Duration::from_secs(3);
-/// The time of a job's attempts that end in conflicts. Its claim delays other writes meanwhile, and
-/// does not stop its keys from expiring.
+/// The time of a job's attempts that end in conflicts. Its advisory lock delays other writes
+/// meanwhile, and does not stop its keys from expiring.
 pub const MAX_CONFLICT_TIME: Duration = Duration::from_secs(3);
 /// Tables in a reply nest at most so deep.
 pub const MAX_REPLY_DEPTH: usize = 100;

@@ -25,7 +25,7 @@ use ringraft::{Consistency, Index, Node};
 use crate::answer::{ABORTED, Answer, DONE, SKIPPED};
 use crate::encoding::Keys;
 use crate::log_clock::LogClock;
-use crate::script::claims::{Claims, Owner, Ticket};
+use crate::script::advisory_locks::{AdvisoryLocks, Owner, Ticket};
 use crate::script::job::{Job, Ran, Runner};
 use crate::script::overlay::Wanted;
 use crate::script::read_write_set::{Operations, ReadWriteSetHead};
@@ -36,7 +36,7 @@ pub const FIRST_TAG: u64 = u64::MAX - 1;
 const MAX_ROUND_JOBS: usize = 512;
 /// A round takes no further job beyond so many bytes of its query.
 const MAX_ROUND_QUERY_BYTES: usize = 64 << 10;
-/// The pause after the node has refused a round, and between checks of the claims.
+/// The pause after the node has refused a round, and between checks of the advisory locks.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// A lead is rounded down to milliseconds, and so is its end.
 const LEAD_MARGIN: Duration = Duration::from_millis(2);
@@ -79,9 +79,10 @@ struct Lane {
 
 /// The thread of the slow lane.
 ///
-/// No claim stops keys from expiring, so a long job with many keys could conflict each time. After
-/// a conflict, the job therefore runs at a log time just beyond its expected end, and its entry
-/// waits for that time. Then only an expiry on the entry's way to the leader is a conflict.
+/// No advisory lock stops keys from expiring, so a long job with many keys could conflict each
+/// time. After a conflict, the job therefore runs at a log time just beyond its expected end, and
+/// its entry waits for that time. Then only an expiry on the entry's way to the leader is a
+/// conflict.
 struct Worker {
     rounds: Sender<SlowRound>,
     results: Receiver<Ran>,
@@ -98,7 +99,7 @@ pub struct Scheduler {
     node: Node,
     node_id: u32,
     queue: QueueId,
-    claims: Claims,
+    advisory_locks: AdvisoryLocks,
     clock: LogClock,
     waiting: VecDeque<Job>,
     /// The quick lane, and the slow one.
@@ -116,7 +117,7 @@ impl Scheduler {
     pub fn new(
         node: Node,
         queue: QueueId,
-        claims: Claims,
+        advisory_locks: AdvisoryLocks,
         clock: LogClock,
         waker: Waker,
         retry_timeout: Duration,
@@ -125,7 +126,7 @@ impl Scheduler {
             node_id: node.status().id.0,
             node,
             queue,
-            claims,
+            advisory_locks,
             worker: Worker::start(waker, clock.clone())?,
             clock,
             waiting: VecDeque::new(),
@@ -156,7 +157,7 @@ impl Scheduler {
         self.lanes[(tag - FIRST_TAG) as usize].completion = Some((outcome, reply.into()));
     }
 
-    /// Whether jobs wait for something that wakes nobody: a claim's end, or a leader.
+    /// Whether jobs wait for something that wakes nobody: an advisory lock's end, or a leader.
     pub fn has_retries(&self) -> bool {
         let is_held = |lane: &Lane| lane.waiting_count > 0 && matches!(lane.phase, Phase::Idle);
         self.lanes.iter().any(is_held)
@@ -266,7 +267,7 @@ impl Scheduler {
             && let Some(mut job) = self.waiting.pop_front()
         {
             self.lanes[usize::from(job.is_slow)].waiting_count -= 1;
-            // A job with a claim has to end it.
+            // A job with an advisory lock has to end it.
             if job.conflict_time.is_none() && !clients.is_connected(job.tag) {
                 continue;
             }
@@ -275,10 +276,11 @@ impl Scheduler {
             if is_taken {
                 job.add_wanted(&mut wanted);
             }
-            if is_taken && self.claims.has_any() {
+            if is_taken && self.advisory_locks.has_any() {
                 let keys = Keys::new(&wanted.keys[start..]).expect("encoded keys");
                 let now_ms = self.clock.now_ms();
-                is_taken = !(self.claims).delay(keys.iter(), Some(owner), &mut job.ticket, now_ms);
+                is_taken =
+                    !(self.advisory_locks).delay(keys.iter(), Some(owner), &mut job.ticket, now_ms);
             }
             if is_taken {
                 jobs.push(job);
@@ -373,7 +375,7 @@ impl Scheduler {
 
     /// Does the periodic work.
     pub fn check(&mut self) {
-        (self.claims).end(self.node_id, &HashSet::default(), self.clock.now_ms());
+        (self.advisory_locks).end(self.node_id, &HashSet::default(), self.clock.now_ms());
         if self.waiting.is_empty() {
             self.waiting.shrink_to(MAX_ROUND_JOBS);
         }

@@ -43,7 +43,7 @@ use crate::members;
 use crate::reservations::Reservations;
 use crate::resp::Writer;
 use crate::saves::Saves;
-use crate::script::claims::Claims;
+use crate::script::advisory_locks::AdvisoryLocks;
 use crate::script::run::NOT_APPLIED;
 use crate::script::scheduler::{self, Scheduler};
 use crate::trim::Trimmer;
@@ -86,7 +86,7 @@ pub struct Started {
     pub key_counts: Arc<KeyCounts>,
     pub clock: LogClock,
     pub usage: Usage,
-    pub claims: Claims,
+    pub advisory_locks: AdvisoryLocks,
 }
 
 pub struct Server {
@@ -103,7 +103,7 @@ pub struct Server {
     saves: Saves,
     trimmer: Trimmer,
     scripts: Scheduler,
-    claims: Claims,
+    advisory_locks: AdvisoryLocks,
     /// The tags and answers of transactions whose local commands are still to be executed.
     executed: Vec<(u64, Vec<u8>)>,
     errors: ErrorCounts,
@@ -278,7 +278,7 @@ impl Server {
             key_counts,
             clock,
             usage,
-            claims,
+            advisory_locks,
         } = started;
         let listener = Listener::bind(addr, access.tls().cloned())?;
         let port = listener.addr().port();
@@ -295,7 +295,7 @@ impl Server {
         let scripts = Scheduler::new(
             node.clone(),
             completions.id(),
-            claims.clone(),
+            advisory_locks.clone(),
             clock.clone(),
             script_waker,
             retry_timeout,
@@ -313,7 +313,7 @@ impl Server {
             saves: Saves::default(),
             trimmer: Trimmer::default(),
             scripts,
-            claims,
+            advisory_locks,
             executed: Vec::new(),
             errors: ErrorCounts::default(),
             administration,

@@ -1,4 +1,4 @@
-//! Connects the clients to the scheduler of scripts, and holds back their writes to claimed keys.
+//! Connects the clients to the scheduler of scripts, and holds back their writes to locked keys.
 
 use common::clients;
 use common::event_loop::Slots;
@@ -9,7 +9,7 @@ use crate::answer::{Answer, write_answer};
 use crate::connection::Connection;
 use crate::encoding::{Command, SCRIPTS, decode_transaction};
 use crate::resp::Writer;
-use crate::script::claims::Ticket;
+use crate::script::advisory_locks::Ticket;
 use crate::script::read_write_set::Operations;
 use crate::script::run::NOT_APPLIED;
 use crate::script::scheduler::Clients;
@@ -56,9 +56,13 @@ impl Server {
         true
     }
 
-    /// Whether the encoded command has to wait for a job's claim.
+    /// Whether the encoded command has to wait for a job's advisory lock.
     #[cold]
-    pub(super) fn waits_for_claim(&mut self, connection: &mut Connection, index: usize) -> bool {
+    pub(super) fn waits_for_advisory_lock(
+        &mut self,
+        connection: &mut Connection,
+        index: usize,
+    ) -> bool {
         let Some((_, entry)) = Request::decode(&self.encoded) else {
             return false;
         };
@@ -67,7 +71,7 @@ impl Server {
         let commands = commands.filter_map(|it| Command::decode(it, SCRIPTS));
         let writes = commands.filter(|it| !matches!(it, Command::Read(_)));
         let (keys, now_ms) = (writes.flat_map(Command::keys), self.clock.now_ms());
-        let waits = (self.claims).delay(keys, None, &mut connection.ticket, now_ms);
+        let waits = (self.advisory_locks).delay(keys, None, &mut connection.ticket, now_ms);
         if waits {
             self.slots.retry_later(index);
         } else {

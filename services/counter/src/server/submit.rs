@@ -98,9 +98,9 @@ impl Server {
         if connection.pending_reads > 0 || connection.has_jobs() {
             return false;
         }
-        if !self.claims.has_any() {
+        if !self.advisory_locks.has_any() {
             connection.ticket.0 = None;
-        } else if self.waits_for_claim(connection, index) {
+        } else if self.waits_for_advisory_lock(connection, index) {
             return false;
         }
         self.submit(connection, index, false, false)

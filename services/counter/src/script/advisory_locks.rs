@@ -1,18 +1,19 @@
-//! Turns for contended keys. A job whose read/write set was a conflict gets a *claim* on its keys.
-//! Each server sees that as it applies the entry, and holds back its other writes to these keys
-//! until the job is done. So servers take turns on a hot key, each with all its waiting scripts.
+//! Turns for contended keys. A job whose read/write set was a conflict gets an *advisory lock* on
+//! its keys. Each server sees that as it applies the entry, and holds back its other writes to
+//! these keys until the job is done. So servers take turns on a hot key, each with all its waiting
+//! scripts.
 //!
-//! A listing claims the keys that match its pattern, also those that do not exist yet. No job
-//! claims all keys: a conflict with `DBSIZE` or the pattern `*` gets no claim.
+//! A listing locks the keys that match its pattern, also those that do not exist yet. No job locks
+//! all keys: a conflict with `DBSIZE` or the pattern `*` gets no lock.
 //!
-//! No claim helps against expiry. So after a few further conflicts, a slow job's claim goes to the
+//! No lock helps against expiry. So after a few further conflicts, a slow job's lock goes to the
 //! end of its queues, and the writes that have waited for it pass.
 //!
-//! Claims are advice: no result depends on them, and no snapshot has them. A claim of a server that
-//! has died ends after the time that its entry states.
+//! The locks are advisory: no result depends on them, and no snapshot has them. A lock of a server
+//! that has died ends after the time that its entry states.
 //!
-//! A request waits only for the claims before its [`Ticket`]. So nothing waits for ever, and the
-//! oldest claim meets only a finite number of further writes.
+//! A request waits only for the locks before its [`Ticket`]. So nothing waits for ever, and the
+//! oldest lock meets only a finite number of further writes.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -25,9 +26,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::pattern::Pattern;
 
-/// Each write is matched with each claimed pattern, so a read/write set claims only its first ones.
+/// Each write is matched with each locked pattern, so a job locks only its first ones.
 const MAX_PATTERNS: usize = 8;
-/// The attempts for which a slow job's claim keeps its place. The first one may still meet writes
+/// The attempts for which a slow job's lock keeps its place. The first one may still meet writes
 /// that were under way.
 const TURN_ATTEMPTS: u32 = 3;
 
@@ -39,7 +40,7 @@ pub struct Owner {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Claim {
+pub struct AdvisoryLock {
     pub owner: Owner,
     pub job: u64,
     /// The entry of the job's first conflict.
@@ -48,14 +49,14 @@ pub struct Claim {
     pub end_ms: i64,
 }
 
-/// A request's place in the order of claims, from the moment at which it first has to wait.
+/// A request's place in the order of locks, from the moment at which it first has to wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ticket(pub Option<Index>);
 
-/// The state machine writes the claims, and the thread of the clients reads them. Both lock only
-/// while there are any.
+/// The state machine writes the advisory locks, and the thread of the clients reads them. Both take
+/// the mutex only while there are any.
 #[derive(Clone, Debug, Default)]
-pub struct Claims(Arc<Shared>);
+pub struct AdvisoryLocks(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -65,10 +66,10 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Table {
-    /// By the hash of the key, oldest first. An owner with a claim gets no second one.
-    queues: HashMap<u64, Vec<Claim>>,
+    /// By the hash of the key, oldest first. An owner with a lock gets no second one.
+    queues: HashMap<u64, Vec<AdvisoryLock>>,
     /// The same by the text of a pattern.
-    patterns: HashMap<Box<[u8]>, (Pattern, Vec<Claim>)>,
+    patterns: HashMap<Box<[u8]>, (Pattern, Vec<AdvisoryLock>)>,
     /// For each node, its last slow job with a conflict, and the number of its conflicts.
     slow_conflicts: HashMap<u32, (u64, u32)>,
     last_index: Index,
@@ -79,8 +80,8 @@ impl Table {
         !self.queues.is_empty() || !self.patterns.is_empty()
     }
 
-    fn retain(&mut self, keeps: impl Fn(&Claim) -> bool) {
-        let prune = |queue: &mut Vec<Claim>| {
+    fn retain(&mut self, keeps: impl Fn(&AdvisoryLock) -> bool) {
+        let prune = |queue: &mut Vec<AdvisoryLock>| {
             queue.retain(&keeps);
             !queue.is_empty()
         };
@@ -90,20 +91,20 @@ impl Table {
     }
 
     /// Counts a conflict of a slow job. Returns whether it ends the job's turn.
-    fn ends_turn(&mut self, claim: Claim) -> bool {
-        let (job, count) = self.slow_conflicts.entry(claim.owner.node).or_default();
-        *count = if *job == claim.job { *count + 1 } else { 1 };
-        *job = claim.job;
+    fn ends_turn(&mut self, lock: AdvisoryLock) -> bool {
+        let (job, count) = self.slow_conflicts.entry(lock.owner.node).or_default();
+        *count = if *job == lock.job { *count + 1 } else { 1 };
+        *job = lock.job;
         *count > 1 && *count % TURN_ATTEMPTS == 1
     }
 }
 
-/// Whether a pattern can be claimed.
+/// Whether a pattern can be locked.
 pub fn is_selective(pattern: &[u8]) -> bool {
     pattern.iter().any(|byte| !b"*?".contains(byte))
 }
 
-impl Claims {
+impl AdvisoryLocks {
     #[inline]
     pub fn has_any(&self) -> bool {
         self.0.has_any.load(Relaxed)
@@ -111,24 +112,25 @@ impl Claims {
 
     pub fn add<'a>(
         &self,
-        claim: Claim,
+        lock: AdvisoryLock,
         keys: impl Iterator<Item = &'a [u8]>,
         patterns: impl Iterator<Item = &'a [u8]>,
     ) {
-        let join = |queue: &mut Vec<Claim>| {
-            let is_own = |it: &&mut Claim| it.owner.node == claim.owner.node && it.job == claim.job;
+        let join = |queue: &mut Vec<AdvisoryLock>| {
+            let is_own =
+                |it: &&mut AdvisoryLock| it.owner.node == lock.owner.node && it.job == lock.job;
             if let Some(own) = queue.iter_mut().find(is_own) {
                 // The job may have moved to the slow lane.
-                own.owner = claim.owner;
-                own.end_ms = claim.end_ms;
-            } else if queue.iter().all(|it| it.owner != claim.owner) {
-                queue.push(claim);
+                own.owner = lock.owner;
+                own.end_ms = lock.end_ms;
+            } else if queue.iter().all(|it| it.owner != lock.owner) {
+                queue.push(lock);
             }
         };
         let mut table = self.0.table.lock();
-        table.last_index = claim.index;
-        if claim.owner.is_slow && table.ends_turn(claim) {
-            table.retain(|it| it.owner.node != claim.owner.node || it.job != claim.job);
+        table.last_index = lock.index;
+        if lock.owner.is_slow && table.ends_turn(lock) {
+            table.retain(|it| it.owner.node != lock.owner.node || it.job != lock.job);
         }
         for key in keys {
             join(table.queues.entry(xxh3_64(key)).or_default());
@@ -144,12 +146,12 @@ impl Claims {
         self.0.has_any.store(table.has_any(), Relaxed);
     }
 
-    /// Removes the claims of these jobs of a node, and those whose time is up.
+    /// Removes the locks of these jobs of a node, and those whose time is up.
     pub fn end(&self, node: u32, jobs: &HashSet<u64>, now_ms: i64) {
         if !self.has_any() {
             return;
         }
-        let is_done = |it: &Claim| it.owner.node == node && jobs.contains(&it.job);
+        let is_done = |it: &AdvisoryLock| it.owner.node == node && jobs.contains(&it.job);
         let mut table = self.0.table.lock();
         table.retain(|it| now_ms <= it.end_ms && !is_done(it));
         self.0.has_any.store(table.has_any(), Relaxed);
@@ -165,7 +167,7 @@ impl Claims {
     ) -> bool {
         let table = self.0.table.lock();
         let before = ticket.0.unwrap_or(table.last_index + 1);
-        let holds = |queue: &Vec<Claim>| {
+        let holds = |queue: &Vec<AdvisoryLock>| {
             let first = queue.iter().find(|it| now_ms <= it.end_ms);
             first.is_some_and(|it| Some(it.owner) != owner && it.index < before)
         };
@@ -186,23 +188,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_waits_only_for_the_live_claims_before_its_ticket() {
-        let claims = Claims::default();
+    fn a_write_waits_only_for_the_live_advisory_locks_before_its_ticket() {
+        let advisory_locks = AdvisoryLocks::default();
         let owner = |node| Owner {
             node,
             is_slow: false,
         };
         let add = |node, index| {
-            let claim = Claim {
+            let lock = AdvisoryLock {
                 owner: owner(node),
                 job: 7,
                 index,
                 end_ms: 100,
             };
-            claims.add(claim, [&b"hot"[..]].into_iter(), [].into_iter());
+            advisory_locks.add(lock, [&b"hot"[..]].into_iter(), [].into_iter());
         };
         let waits = |key: &[u8], owner, ticket: &mut Ticket, now_ms| {
-            claims.delay([key].into_iter(), owner, ticket, now_ms)
+            advisory_locks.delay([key].into_iter(), owner, ticket, now_ms)
         };
         let mut ticket = Ticket::default();
         add(1, 10);
@@ -213,19 +215,19 @@ mod tests {
         add(2, 11);
         assert!(waits(b"hot", Some(owner(2)), &mut Ticket(Some(11)), 0));
 
-        claims.end(1, &HashSet::from_iter([7]), 0);
+        advisory_locks.end(1, &HashSet::from_iter([7]), 0);
         assert!(!waits(b"hot", None, &mut ticket, 0), "a later claim");
         assert!(waits(b"hot", Some(owner(1)), &mut Ticket::default(), 0));
-        claims.end(1, &HashSet::default(), 101);
-        assert!(!claims.has_any());
+        advisory_locks.end(1, &HashSet::default(), 101);
+        assert!(!advisory_locks.has_any());
     }
 
     #[test]
     fn a_write_passes_a_job_that_conflicts_again_and_again() {
-        let (claims, keys) = (Claims::default(), || [&b"limit:1"[..]].into_iter());
+        let (advisory_locks, keys) = (AdvisoryLocks::default(), || [&b"limit:1"[..]].into_iter());
         let mut ticket = Ticket::default();
         let waits = (10..18).map(|index| {
-            let claim = Claim {
+            let lock = AdvisoryLock {
                 owner: Owner {
                     node: 1,
                     is_slow: true,
@@ -234,11 +236,14 @@ mod tests {
                 index,
                 end_ms: 100,
             };
-            claims.add(claim, keys(), [&b"limit:*"[..]].into_iter());
-            let waits = claims.delay(keys(), None, &mut ticket, 0);
+            advisory_locks.add(lock, keys(), [&b"limit:*"[..]].into_iter());
+            let waits = advisory_locks.delay(keys(), None, &mut ticket, 0);
             if !waits {
                 ticket = Ticket::default();
-                assert!(claims.delay(keys(), None, &mut ticket, 0), "the next write");
+                assert!(
+                    advisory_locks.delay(keys(), None, &mut ticket, 0),
+                    "the next write"
+                );
             }
             waits
         });
@@ -249,19 +254,20 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_follows_its_job_to_the_slow_lane() {
-        let (claims, keys) = (Claims::default(), || [&b"hot"[..]].into_iter());
+    fn an_advisory_lock_follows_its_job_to_the_slow_lane() {
+        let (advisory_locks, keys) = (AdvisoryLocks::default(), || [&b"hot"[..]].into_iter());
         let owner = |is_slow| Owner { node: 1, is_slow };
         for (is_slow, index) in [(false, 10), (true, 11)] {
-            let claim = Claim {
+            let lock = AdvisoryLock {
                 owner: owner(is_slow),
                 job: 7,
                 index,
                 end_ms: 100,
             };
-            claims.add(claim, keys(), [].into_iter());
+            advisory_locks.add(lock, keys(), [].into_iter());
         }
-        let waits = |is_slow| claims.delay(keys(), Some(owner(is_slow)), &mut Ticket(None), 0);
+        let waits =
+            |is_slow| advisory_locks.delay(keys(), Some(owner(is_slow)), &mut Ticket(None), 0);
         assert!(waits(false) && !waits(true));
     }
 }
