@@ -507,15 +507,15 @@ mod tests {
     fn a_lagging_client_uses_memory_only_for_unsent_replies() {
         const REPLY: usize = 200_000;
         const LAG: usize = 40;
-        const ROUNDS: usize = 400;
+        const ITERATIONS: usize = 400;
         let (mut connection, mut client) = pair();
         client.set_nonblocking(true).expect("nonblocking mode");
         let (mut taken, mut most, mut at) = (vec![0; REPLY], 0, 0);
-        for round in 0..ROUNDS + LAG {
-            if round < ROUNDS {
-                connection.reply(|out| out.resize(out.len() + REPLY, round as u8));
+        for iteration in 0..ITERATIONS + LAG {
+            if iteration < ITERATIONS {
+                connection.reply(|out| out.resize(out.len() + REPLY, iteration as u8));
             }
-            while round >= LAG && at < REPLY {
+            while iteration >= LAG && at < REPLY {
                 connection.socket.write().expect("the client reads");
                 most = most.max(connection.memory());
                 match client.read(&mut taken[at..]) {
@@ -524,8 +524,8 @@ mod tests {
                     Err(error) => panic!("{error}"),
                 }
             }
-            if round >= LAG {
-                assert_eq!([taken[0], taken[REPLY - 1]], [(round - LAG) as u8; 2]);
+            if iteration >= LAG {
+                assert_eq!([taken[0], taken[REPLY - 1]], [(iteration - LAG) as u8; 2]);
             }
             at = 0;
         }

@@ -47,7 +47,7 @@ const SET_MANY: u8 = 25;
 const SET_MANY_NEW: u8 = 26;
 const RENAME: u8 = 27;
 /// The entry and the query of `script::read_write_set`.
-pub const ROUND: u8 = 28;
+pub const SCRIPT_BATCH: u8 = 28;
 pub const FETCH: u8 = 29;
 /// A `script::call`, which only its own server sees.
 pub const CALL: u8 = 255;

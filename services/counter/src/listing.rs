@@ -224,12 +224,12 @@ mod tests {
         let lasting = names(5_000, 4);
         let mut nodes = [filled(&lasting), filled(&lasting)];
         let (mut cursor, mut found) = (0, Vec::new());
-        for round in 0.. {
-            let (next, keys) = step(&nodes[round % 2], cursor, 50, "k*");
+        for iteration in 0.. {
+            let (next, keys) = step(&nodes[iteration % 2], cursor, 50, "k*");
             found.extend(keys);
             for node in &mut nodes {
-                (0..40).for_each(|n| _ = node.set(format!("{round}:{n}").as_bytes(), 1));
-                node.remove(format!("{}:0", round / 2).as_bytes());
+                (0..40).for_each(|n| _ = node.set(format!("{iteration}:{n}").as_bytes(), 1));
+                node.remove(format!("{}:0", iteration / 2).as_bytes());
             }
             cursor = next;
             if cursor == 0 {

@@ -10,7 +10,7 @@
 //!   those of the releases before it.
 //!
 //! While the keys fill the [`Quota`], an entry that would create a key is refused as a whole. No
-//! script runs here: `rounds` applies the effects that a server has found.
+//! script runs here: `scripts` applies the effects that a server has found.
 //!
 //! A [`Command`] is validated before it is proposed. `apply` nevertheless accepts any bytes: it
 //! answers what it cannot decode with `Answer::Malformed`, and changes nothing.
@@ -23,7 +23,7 @@
 //! later:     "COUNTERV" │ version: u16 │ servers │ skew │ quota │ scripts │ values │ deadlines
 //! ```
 
-mod rounds;
+mod scripts;
 #[cfg(test)]
 mod tests;
 
@@ -40,8 +40,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::answer::{self, write_integer, write_out_of_memory};
 use crate::encoding::{
-    CLOCK, Command, FETCH, Keys, LIFETIMES, LIMIT, REGISTER, ROUND, Read, SELF_CHECKS, TRANSACTION,
-    decode_transaction, encode_counter, encode_part,
+    CLOCK, Command, FETCH, Keys, LIFETIMES, LIMIT, REGISTER, Read, SCRIPT_BATCH, SELF_CHECKS,
+    TRANSACTION, decode_transaction, encode_counter, encode_part,
 };
 use crate::keyspace::{Keyspace, View};
 use crate::listing::{self, Cost};
@@ -287,14 +287,16 @@ impl Counters {
         &self.keyspace
     }
 
-    /// Applies a command, a transaction or a round. `None` if it is malformed; then nothing has
-    /// changed. Reads are left out unless somebody needs the reply.
+    /// Applies a command, a transaction or a batch of scripts. `None` if it is malformed; then
+    /// nothing has changed. Reads are left out unless somebody needs the reply.
     #[inline]
     fn apply_entry(&mut self, entry: &Entry<'_>, reply: &mut Vec<u8>) -> Option<()> {
         let (bytes, needs_reply) = (entry.command, entry.local);
         match *bytes.first()? {
             TRANSACTION => return self.apply_transaction(bytes, needs_reply, reply),
-            ROUND => return self.apply_round(bytes, entry.origin.0, entry.index, reply),
+            SCRIPT_BATCH => {
+                return self.apply_script_batch(bytes, entry.origin.0, entry.index, reply);
+            }
             _ => {}
         }
         let command = Command::decode(bytes, self.version)?;

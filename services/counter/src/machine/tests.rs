@@ -13,7 +13,7 @@ use crate::keyspace::Counter;
 use crate::machine_check::check_entries;
 use crate::script::advisory_locks::Ticket;
 use crate::script::check::check_scripts;
-use crate::script::read_write_set::{KeyState, Operation, ReadWriteSetHead, Round};
+use crate::script::read_write_set::{BatchHead, KeyState, Operation, ReadWriteSetHead};
 use crate::skew::Report;
 use crate::syntax;
 
@@ -799,10 +799,10 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
     }
 }
 
-fn round(read_write_sets: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
+fn batch(read_write_sets: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
     let mut entry = Vec::new();
     let (is_slow, lock_ms) = (false, 1000);
-    Round { is_slow, lock_ms }.encode(&mut entry);
+    BatchHead { is_slow, lock_ms }.encode(&mut entry);
     for (job, &(client, operations)) in (1..).zip(read_write_sets) {
         encode_part(&mut entry, |out| {
             let is_retry = true;
@@ -832,14 +832,14 @@ fn change(key: &[u8], found: Option<i64>, left: i64) -> Operation<'_> {
 fn a_read_write_set_is_applied_only_if_its_reads_hold_and_its_client_has_no_conflict() {
     let mut node = Node::new();
     node.run("set a 1 px 50");
-    let entry = round(&[
+    let entry = batch(&[
         (1, &[change(b"a", Some(1), 2)]),
         (2, &[change(b"b", None, 1), change(b"a", Some(1), 9)]),
         (2, &[change(b"c", None, 1)]),
         (3, &[change(b"a", Some(2), 3)]),
     ]);
     for cut in 1..entry.len() {
-        let is_whole = Round::decode(&entry[..cut]).is_some();
+        let is_whole = BatchHead::decode(&entry[..cut]).is_some();
         assert!(is_whole || node.apply(&entry[..cut]) == [MALFORMED]);
     }
     assert_eq!(Node::of_version(LIFETIMES).apply(&entry), [MALFORMED]);
@@ -849,14 +849,14 @@ fn a_read_write_set_is_applied_only_if_its_reads_hold_and_its_client_has_no_conf
     assert_eq!(node.run("mget a b c; pttl a"), "*3 3 _ _; :50");
     assert!(node.counters.advisory_locks.has_any());
 
-    let retry = round(&[(1, &[]), (2, &[change(b"a", Some(3), 4)])]);
+    let retry = batch(&[(1, &[]), (2, &[change(b"a", Some(3), 4)])]);
     assert_eq!(text(node.apply(&retry)), "*2 +OK +OK");
     assert!(!node.counters.advisory_locks.has_any());
     node.wait_ms(51);
-    let late = round(&[(1, &[change(b"a", Some(4), 5)])]);
+    let late = batch(&[(1, &[change(b"a", Some(4), 5)])]);
     assert_eq!(text(node.apply(&late)), "*1 _", "the key has expired");
 
-    let creation = round(&[(1, &[change(b"a", Some(1), 2), change(b"c", None, 1)])]);
+    let creation = batch(&[(1, &[change(b"a", Some(1), 2), change(b"c", None, 1)])]);
     let mut node = full_node();
     assert!(text(node.apply(&creation)).starts_with("*1 -OOM"));
     assert_eq!(node.run("mget a c"), "*2 1 _");
@@ -884,7 +884,7 @@ fn a_listing_holds_only_while_it_is_exact_and_locks_only_the_keys_of_its_pattern
                 .map(|read| Operation::Listing { read, hash: empty }),
         );
         operations.push(Operation::Listing { read, hash });
-        let entry = round(&[(1, &operations)]);
+        let entry = batch(&[(1, &operations)]);
         node.wait_ms(50);
         assert_eq!(text(node.apply(&entry)), "*1 +OK", "{command}");
         node.wait_ms(1);
@@ -896,7 +896,7 @@ fn a_listing_holds_only_while_it_is_exact_and_locks_only_the_keys_of_its_pattern
         assert!(!waits(b"other"), "{command}");
         assert_eq!(waits(b"limit:new"), is_locked, "{command}");
         assert_eq!(waits(b"limit:lasting"), is_locked, "{command}");
-        node.apply(&round(&[(1, &[])]));
+        node.apply(&batch(&[(1, &[])]));
         assert!(!node.counters.advisory_locks.has_any());
     }
 }
@@ -911,7 +911,7 @@ fn loaded_scripts_are_bounded_and_outlast_cached_ones_and_a_restore() {
             source,
             is_loaded,
         };
-        round(&[(1, &[operation])])
+        batch(&[(1, &[operation])])
     };
     let mut node = Node::new();
     for n in 0..2_000 {

@@ -32,7 +32,7 @@ const MAX_PATTERNS: usize = 8;
 /// that were under way.
 const TURN_ATTEMPTS: u32 = 3;
 
-/// A sequence of rounds. Its jobs share entries, so they do not wait for each other.
+/// A sequence of batches. Its jobs share entries, so they do not wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
     pub node: u32,

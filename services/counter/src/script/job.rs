@@ -1,4 +1,4 @@
-//! A job: one call, or a transaction with calls. This file runs the jobs of a round on its overlay.
+//! A job: one call, or a transaction with calls. This file runs the jobs of a batch on its overlay.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,15 @@ use crate::script::advisory_locks::Ticket;
 use crate::script::call::{Call, NO_SCRIPT, hex, parse_sha};
 use crate::script::lua::Interpreter;
 use crate::script::overlay::{MAX_READ_WRITE_SET_BYTES, Overlay, Wanted};
-use crate::script::read_write_set::{ReadWriteSetHead, Round};
+use crate::script::read_write_set::{BatchHead, ReadWriteSetHead};
 use crate::script::run::{Budget, Limit, MAX_CONFLICT_TIME, MAX_LISTING_TIME, MAX_LISTINGS};
 
 /// A longer request takes a good part of the quick budget before its first script.
 const MAX_QUICK_REQUEST_BYTES: usize = 16 << 10;
 /// The reply of a rate limiter fits, so its buffer does not grow in steps.
 const USUAL_ANSWER_BYTES: usize = 64;
-/// After this time, a quick round leaves its other jobs to the next one.
-const QUICK_ROUND_TIME: Duration = Duration::from_millis(2);
+/// After this time, a quick batch leaves its other jobs to the next one.
+const QUICK_BATCH_TIME: Duration = Duration::from_millis(2);
 /// The time that an advisory lock allows for the round trips of its job. If its server dies, the
 /// keys are delayed about as long as by an election.
 const LOCK_TIME: Duration = Duration::from_secs(1);
@@ -58,13 +58,13 @@ pub struct Job {
     listing_time: Duration,
 }
 
-/// The outcome of running the jobs of a round.
+/// The outcome of running the jobs of a batch.
 #[derive(Debug, Default)]
 pub struct Ran {
     /// Has a read/write set for each of `executed`.
     pub entry: Vec<u8>,
     pub executed: Vec<Job>,
-    /// They have to run in a later round.
+    /// They have to run in a later batch.
     pub deferred: Vec<Job>,
     /// The log time of the overlay.
     pub time_us: i64,
@@ -127,7 +127,7 @@ impl Job {
         }
         let (exceeded, mut overlay) = (run.exceeded(), run.overlay.borrow_mut());
         let missed = overlay.missed();
-        // That includes a listing, which would not show the keys of the round's other jobs.
+        // That includes a listing, which would not show the keys of the batch's other jobs.
         let is_too_slow = !self.is_slow && exceeded.is_some();
         if !missed.is_empty() {
             let learned = self.learned.get_or_insert_default();
@@ -261,10 +261,10 @@ fn run_part(part: &[u8], interpreter: &mut Interpreter, resp3: bool, out: &mut V
     }
 }
 
-/// Runs rounds on one thread.
+/// Runs batches on one thread.
 pub struct Runner {
     is_slow: bool,
-    /// Made for the first round, and again after it has grown.
+    /// Made for the first batch, and again after it has grown.
     interpreter: Option<Interpreter>,
 }
 
@@ -309,7 +309,7 @@ impl Runner {
                     read_write_set.encode(out);
                     is_executed = job.attempt(&mut interpreter, out);
                 });
-                is_late = start.elapsed() > QUICK_ROUND_TIME;
+                is_late = start.elapsed() > QUICK_BATCH_TIME;
             }
             if is_executed {
                 ran.executed.push(job);
@@ -330,11 +330,11 @@ impl Runner {
     fn head(&self, lock_time: Duration) -> Vec<u8> {
         let mut head = Vec::new();
         Request::Plain.encode(&mut head);
-        let round = Round {
+        let batch = BatchHead {
             is_slow: self.is_slow,
             lock_ms: lock_time.as_millis() as u32,
         };
-        round.encode(&mut head);
+        batch.encode(&mut head);
         head
     }
 }
@@ -342,7 +342,7 @@ impl Runner {
 impl Ran {
     /// The encoded read/write sets.
     pub fn read_write_sets(&self) -> Parts<'_> {
-        let round = Request::decode(&self.entry).and_then(|(_, entry)| Round::decode(entry));
-        round.expect("the runner has encoded it").1
+        let batch = Request::decode(&self.entry).and_then(|(_, entry)| BatchHead::decode(entry));
+        batch.expect("the runner has encoded it").1
     }
 }

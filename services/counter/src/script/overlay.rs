@@ -1,7 +1,7 @@
-//! The *overlay* of a round: a copy of the part of the state that its jobs need, with their
+//! The *overlay* of a batch: a copy of the part of the state that its jobs need, with their
 //! changes. It records what the running job reads and writes, as that job's read/write set.
 //!
-//! A relative lifetime stays relative, and so counts from the round's entry like that of any other
+//! A relative lifetime stays relative, and so counts from the batch's entry like that of any other
 //! command. It becomes absolute when a job reads its end.
 //!
 //! A key that was not fetched counts as missing. That guess is a condition like any other read, so
@@ -29,7 +29,7 @@ pub const MAX_READ_WRITE_SET_BYTES: usize = MAX_ENTRY_BYTES - 1024;
 /// The most bytes that a read/write set has for a key, beside its name.
 pub const KEY_OVERHEAD_BYTES: usize = 40;
 
-/// What a round has to fetch.
+/// What a batch has to fetch.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
     /// Encoded keys.
@@ -98,7 +98,7 @@ struct Stored {
 #[derive(Debug)]
 struct Key {
     name: Rc<[u8]>,
-    /// After the earlier jobs of the round.
+    /// After the earlier jobs of the batch.
     state: Option<Stored>,
     /// Neither fetched, nor a condition of an earlier read/write set.
     is_guess: bool,
@@ -280,7 +280,7 @@ impl Overlay {
         self.job.has_flushed = true;
     }
 
-    /// What the running job has used, and the round has not fetched.
+    /// What the running job has used, and the batch has not fetched.
     pub fn missed(&self) -> &Wanted {
         &self.job.missed
     }

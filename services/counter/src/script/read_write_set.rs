@@ -1,13 +1,13 @@
-//! The log entry of a round, and the query that precedes it. Deadlines are in log time.
+//! The log entry of a batch, and the query that precedes it. Deadlines are in log time.
 //!
 //! ```text
-//! entry:  ROUND │ is slow: u8 │ lock ms: u32 │ for each:  length: u32 │ set
+//! entry:  SCRIPT_BATCH │ is slow: u8 │ lock ms: u32 │ for each:  length: u32 │ set
 //! set:    job: u64 │ client: u16 │ is a retry: u8 │ operations
 //! query:  FETCH │ lead in ms: u16 │ for each:  length: u32 │ (SOURCE │ SHA-1), or a read
 //! reply:  log time in µs: i64 │ skew ms: i64 │ for each:  length: u32 │ source or answer
 //! ```
 
-use crate::encoding::{Input, Lifetime, Parts, ROUND, encode_key, encode_lifetime};
+use crate::encoding::{Input, Lifetime, Parts, SCRIPT_BATCH, encode_key, encode_lifetime};
 use crate::script::library::Sha;
 
 /// Asks for a script in a query. The answer is empty, or this byte and the source.
@@ -21,8 +21,8 @@ const FLUSH_SCRIPTS: u8 = 5;
 
 /// The head of an entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Round {
-    /// Which of its server's two sequences of rounds it belongs to.
+pub struct BatchHead {
+    /// Which of its server's two sequences of batches it belongs to.
     pub is_slow: bool,
     /// How long the advisory lock of a conflict lasts at most.
     pub lock_ms: u32,
@@ -73,20 +73,20 @@ pub enum Operation<'a> {
     FlushScripts,
 }
 
-impl Round {
+impl BatchHead {
     pub fn encode(self, out: &mut Vec<u8>) {
-        out.extend([ROUND, self.is_slow.into()]);
+        out.extend([SCRIPT_BATCH, self.is_slow.into()]);
         out.extend_from_slice(&self.lock_ms.to_le_bytes());
     }
 
     /// Returns the head and the encoded read/write sets.
     pub fn decode(entry: &[u8]) -> Option<(Self, Parts<'_>)> {
-        let mut from = Input(entry.strip_prefix(&[ROUND])?);
-        let round = Self {
+        let mut from = Input(entry.strip_prefix(&[SCRIPT_BATCH])?);
+        let batch = Self {
             is_slow: from.flag()?,
             lock_ms: u32::from_le_bytes(from.array()?),
         };
-        Some((round, Parts::new(from.0)?))
+        Some((batch, Parts::new(from.0)?))
     }
 }
 

@@ -1,10 +1,10 @@
-//! Forms the rounds of one server, and takes each through its phases: fetch, run, propose.
+//! Forms the batches of one server, and takes each through its phases: fetch, run, propose.
 //!
-//! There are two *lanes*, each with one round at a time. The quick lane runs its jobs on the thread
+//! There are two *lanes*, each with one batch at a time. The quick lane runs its jobs on the thread
 //! of the clients. The slow lane gives one job at a time to a thread of its own. Jobs that arrive
-//! during a round wait, and share the next one.
+//! while a batch is under way wait, and share the next one.
 //!
-//! Invariant: the jobs of one client are in at most one round, and those in `waiting` come after
+//! Invariant: the jobs of one client are in at most one batch, and those in `waiting` come after
 //! them, in their order.
 
 use std::collections::VecDeque;
@@ -32,11 +32,11 @@ use crate::script::read_write_set::{Operations, ReadWriteSetHead};
 
 /// The completions of the two lanes have this tag and the next.
 pub const FIRST_TAG: u64 = u64::MAX - 1;
-/// About as many short scripts as run in the time of a quick round.
-const MAX_ROUND_JOBS: usize = 512;
-/// A round takes no further job beyond so many bytes of its query.
-const MAX_ROUND_QUERY_BYTES: usize = 64 << 10;
-/// The pause after the node has refused a round, and between checks of the advisory locks.
+/// About as many short scripts as run in the time of a quick batch.
+const MAX_BATCH_JOBS: usize = 512;
+/// A batch takes no further job beyond so many bytes of its query.
+const MAX_BATCH_QUERY_BYTES: usize = 64 << 10;
+/// The pause after the node has refused a batch, and between checks of the advisory locks.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// A lead is rounded down to milliseconds, and so is its end.
 const LEAD_MARGIN: Duration = Duration::from_millis(2);
@@ -67,9 +67,9 @@ enum Phase {
 #[derive(Default)]
 struct Lane {
     phase: Phase,
-    /// The clients that have jobs in the round.
+    /// The clients that have jobs in the batch.
     clients: HashSet<u16>,
-    /// When the round began.
+    /// When the batch began.
     start: Option<Instant>,
     /// The node's answer to the query or the entry.
     completion: Option<(Result<Index, RequestError>, Vec<u8>)>,
@@ -84,11 +84,11 @@ struct Lane {
 /// its entry waits for that time. Then only an expiry on the entry's way to the leader is a
 /// conflict.
 struct Worker {
-    rounds: Sender<SlowRound>,
+    batches: Sender<SlowBatch>,
     results: Receiver<Ran>,
 }
 
-struct SlowRound {
+struct SlowBatch {
     jobs: Vec<Job>,
     query: Vec<u8>,
     fetched: Vec<u8>,
@@ -108,7 +108,7 @@ pub struct Scheduler {
     worker: Worker,
     next_id: u64,
     seeds: RandomState,
-    /// When the node first and last refused a round, since it last applied one.
+    /// When the node first and last refused a batch, since it last applied one.
     refused: Option<(Instant, Instant)>,
     retry_timeout: Duration,
 }
@@ -186,7 +186,7 @@ impl Scheduler {
                 self.propose(lane, ran, clients);
             }
             (Phase::Fetching { jobs, query }, Some((Ok(_), fetched))) => {
-                let sent = self.worker.rounds.send(SlowRound {
+                let sent = self.worker.batches.send(SlowBatch {
                     jobs,
                     query,
                     fetched,
@@ -219,7 +219,7 @@ impl Scheduler {
         true
     }
 
-    /// Begins a round.
+    /// Begins a batch.
     fn fetch(&mut self, lane: usize, clients: &mut impl Clients) -> bool {
         if (self.refused).is_some_and(|(_, last)| last.elapsed() < RETRY_INTERVAL) {
             return false;
@@ -260,10 +260,10 @@ impl Scheduler {
             Phase::Idle => HashSet::default(),
             _ => other.clients.clone(),
         };
-        let most = if owner.is_slow { 1 } else { MAX_ROUND_JOBS };
+        let most = if owner.is_slow { 1 } else { MAX_BATCH_JOBS };
         let (mut jobs, mut skipped, mut wanted) = (Vec::new(), Vec::new(), Wanted::default());
         while jobs.len() < most
-            && wanted.query_bytes() < MAX_ROUND_QUERY_BYTES
+            && wanted.query_bytes() < MAX_BATCH_QUERY_BYTES
             && let Some(mut job) = self.waiting.pop_front()
         {
             self.lanes[usize::from(job.is_slow)].waiting_count -= 1;
@@ -377,7 +377,7 @@ impl Scheduler {
     pub fn check(&mut self) {
         (self.advisory_locks).end(self.node_id, &HashSet::default(), self.clock.now_ms());
         if self.waiting.is_empty() {
-            self.waiting.shrink_to(MAX_ROUND_JOBS);
+            self.waiting.shrink_to(MAX_BATCH_JOBS);
         }
     }
 }
@@ -385,15 +385,15 @@ impl Scheduler {
 impl Worker {
     /// The thread ends with the worker.
     fn start(waker: Waker, clock: LogClock) -> io::Result<Self> {
-        let (rounds, received) = mpsc::channel::<SlowRound>();
+        let (batches, received) = mpsc::channel::<SlowBatch>();
         let (done, results) = mpsc::channel();
         let thread = std::thread::Builder::new().name("scripts".into());
         thread.stack_size(STACK_BYTES).spawn(move || {
-            for mut round in received {
-                (round.jobs.iter_mut()).for_each(|job| job.fetch_time = round.start.elapsed());
-                let mut ran = Runner::new(true).run(round.jobs, &round.query, &round.fetched);
+            for mut batch in received {
+                (batch.jobs.iter_mut()).for_each(|job| job.fetch_time = batch.start.elapsed());
+                let mut ran = Runner::new(true).run(batch.jobs, &batch.query, &batch.fetched);
                 if let [job] = &mut ran.executed[..] {
-                    let took = round.start.elapsed();
+                    let took = batch.start.elapsed();
                     let early_us = u64::try_from(ran.time_us - clock.now_us()).unwrap_or(0);
                     std::thread::sleep(Duration::from_micros(early_us).min(job.lead));
                     job.lead = job.lead.max(took + took / 4 + LEAD_MARGIN);
@@ -402,6 +402,6 @@ impl Worker {
                 waker.wake();
             }
         })?;
-        Ok(Self { rounds, results })
+        Ok(Self { batches, results })
     }
 }

@@ -15,7 +15,7 @@ use crate::script::run::NOT_APPLIED;
 use crate::script::scheduler::Clients;
 use crate::server::{Server, connection_of, tag, untag};
 
-/// A round has two phases on a driven node, and the next round begins after them.
+/// A batch has two phases on a driven node, and the next batch begins after them.
 const MAX_PHASES_PER_TURN: usize = 3;
 
 struct Connections<'a> {
@@ -38,7 +38,7 @@ impl Server {
         true
     }
 
-    /// Moves the rounds on, without waiting for the next turn if this thread drives the node.
+    /// Moves the batches on, without waiting for the next turn if this thread drives the node.
     /// Returns whether any has moved.
     #[inline]
     pub(super) fn advance_scripts(&mut self) -> bool {

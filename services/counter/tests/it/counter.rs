@@ -15,15 +15,15 @@ use crate::{DEADLINE, until};
 #[test]
 fn increments_through_any_server_count_together() {
     let cluster = Cluster::start(3);
-    for round in 0..5 {
+    for iteration in 0..5 {
         for id in cluster.ids() {
-            let expected = 3 * round + id as i64;
+            let expected = 3 * iteration + id as i64;
             assert_eq!(cluster.incr(id, "a"), expected, "on server {id}");
         }
         for id in cluster.ids() {
             assert_eq!(
                 cluster.get(id, "a"),
-                3 * (round + 1),
+                3 * (iteration + 1),
                 "read back on server {id}"
             );
         }
@@ -692,7 +692,7 @@ fn no_request_crashes_the_server() {
             .wrapping_add(1442695040888963407);
         (seed >> 33) as usize % of
     };
-    for round in 0..4000 {
+    for iteration in 0..4000 {
         let name = names[pick(names.len())].as_str();
         // Clients that do not read their replies have a test of their own.
         if name == "quit" {
@@ -707,7 +707,7 @@ fn no_request_crashes_the_server() {
                 !error.contains("IoError")
                     && !error.contains("broken pipe")
                     && !error.contains("closed"),
-                "request {round}, {:?}: {error}",
+                "request {iteration}, {:?}: {error}",
                 words
                     .iter()
                     .map(|word| &word[..word.len().min(20)])

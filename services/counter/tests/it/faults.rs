@@ -45,8 +45,8 @@ fn pipelined_requests_to_a_follower_survive_the_death_of_the_leader() {
     let mut answers = BufReader::new(stream.try_clone().expect("a second handle"));
     let (mut line, mut count) = (String::new(), 0);
     // Sixteen requests in flight; replies come in order.
-    let mut pipeline = |rounds: usize| {
-        for _ in 0..rounds {
+    let mut pipeline = |iterations: usize| {
+        for _ in 0..iterations {
             stream
                 .write_all(&b"INCR steady\r\n".repeat(16))
                 .expect("sent");

@@ -125,17 +125,17 @@ fn a_client_that_closes_its_sending_side_still_gets_all_replies() {
     let cluster = Cluster::start(3);
     let leader = cluster.until_leader();
     let port = cluster.client_port(leader);
-    for round in 0..20 {
+    for iteration in 0..20 {
         let mut stream = dial(port);
         let mut requests = b"INCR last\r\n".repeat(50);
         requests.extend(b"GET last\r\nINCR las");
         stream.write_all(&requests).expect("sent");
         stream.shutdown(Shutdown::Write).expect("connected");
         let output = until_closed(&mut stream);
-        let (before, last) = (round * 50, round * 50 + 50);
+        let (before, last) = (iteration * 50, iteration * 50 + 50);
         let mut expected: String = (before + 1..=last).map(|n| format!(":{n}\r\n")).collect();
         expected += &format!("${}\r\n{last}\r\n", last.to_string().len());
-        assert_eq!(output, expected, "round {round}");
+        assert_eq!(output, expected, "round {iteration}");
     }
     until("closed connections are released", || {
         send_until_closed(port, b"INFO clients\r\nQUIT\r\n").contains("connected_clients:1\r")

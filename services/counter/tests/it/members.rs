@@ -72,9 +72,9 @@ fn a_cluster_grows_replaces_a_dead_server_and_shrinks_without_losing_an_incremen
     load.until_more(50);
 
     // Down to two, beginning with the leader. Its own clients and others can ask for that.
-    for round in 0..3 {
+    for iteration in 0..3 {
         let leader = cluster.until_leader();
-        let asked = match round {
+        let asked = match iteration {
             0 => leader,
             _ => cluster.running()[0],
         };

@@ -30,10 +30,10 @@ fn until_effective(cluster: &Cluster, id: usize, is_expected: impl Fn(u64) -> bo
 /// Creates keys with names of `len` bytes, a hundred at a time, until they are refused.
 fn fill(cluster: &Cluster, id: usize, len: usize) {
     let mut client = cluster.client(id);
-    for round in 0..2_000 {
+    for iteration in 0..2_000 {
         let mut sets = redis::pipe();
         for at in 0..100 {
-            sets.set_ex(format!("{:len$}", round * 100 + at), 1, 10_000);
+            sets.set_ex(format!("{:len$}", iteration * 100 + at), 1, 10_000);
         }
         match sets.exec(&mut client) {
             Err(error) if error.to_string().contains("'maxmemory'") => return,

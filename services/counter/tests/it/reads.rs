@@ -60,7 +60,7 @@ fn a_lease_does_not_outlast_a_pause() {
         cluster.set_args(id, &["--lease", "--threads", threads]);
         cluster.start_node(id);
     }
-    for round in 0..4 {
+    for iteration in 0..4 {
         let old = cluster.until_leader();
         let mut client = cluster.client(old);
         assert_eq!(ask_line(&mut client, "READMODE lease"), Ok(Value::Okay));
@@ -87,7 +87,7 @@ fn a_lease_does_not_outlast_a_pause() {
         let seen = client.recv_response();
         let right = |seen: &Value| matches!(seen, Value::BulkString(text) if text == after.to_string().as_bytes());
         match seen {
-            Ok(seen) => assert!(right(&seen), "round {round}: {seen:?} after {after}"),
+            Ok(seen) => assert!(right(&seen), "round {iteration}: {seen:?} after {after}"),
             Err(error) => assert!(error.to_string().contains("TRYAGAIN"), "{error}"),
         }
     }

@@ -204,7 +204,7 @@ fn a_key_has_the_deadline_that_its_script_has_seen() {
 }
 
 #[test]
-fn jobs_that_name_many_scripts_do_not_overfill_a_round() {
+fn jobs_that_name_many_scripts_do_not_overfill_a_batch() {
     let cluster = cluster_with_scripts(1);
     let mut pipeline = redis::pipe();
     for job in 0..120 {

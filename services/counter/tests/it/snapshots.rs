@@ -308,11 +308,11 @@ fn a_single_node_answers_reads_after_a_restart_from_a_snapshot() {
     for n in 1..=5 {
         assert_eq!(cluster.incr(1, "a"), n);
     }
-    for round in 1..=2 {
+    for iteration in 1..=2 {
         cluster.kill(1);
         cluster.start_node(1);
-        assert_eq!(cluster.get(1, "a"), 5, "round {round}");
-        assert_eq!(cluster.get(1, &long_key(19)), 199, "round {round}");
+        assert_eq!(cluster.get(1, "a"), 5, "round {iteration}");
+        assert_eq!(cluster.get(1, &long_key(19)), 199, "round {iteration}");
         assert!(snapshot_number(&cluster, 1, "log_first") >= first);
     }
     assert_eq!(cluster.incr(1, "a"), 6);

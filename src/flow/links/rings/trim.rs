@@ -2,7 +2,7 @@
 //! them ever had.
 //!
 //! Only the writer can reach the buffers of free slots, by sending them. So once no large contents
-//! were sent for a while, it shrinks the buffer of every slot that it sends, for one round of the
+//! were sent for a while, it shrinks the buffer of every slot that it sends, for one lap of the
 //! ring; in a ring without traffic it sends slots without contents to do so. As long as large
 //! contents are sent now and then no buffer shrinks: a steady load of large batches allocates
 //! nothing.

@@ -1,4 +1,4 @@
-//! The state machine's part of scripts: it answers the query of a round, and applies its read/write
+//! The state machine's part of scripts: it answers the query of a batch, and applies its read/write
 //! sets.
 
 use std::collections::BTreeMap;
@@ -15,11 +15,11 @@ use crate::operations::WriteKeys;
 use crate::script::advisory_locks::{AdvisoryLock, Owner, is_selective};
 use crate::script::library::Library;
 use crate::script::read_write_set::{
-    KeyState, Operation, Operations, ReadWriteSetHead, Round, SOURCE,
+    BatchHead, KeyState, Operation, Operations, ReadWriteSetHead, SOURCE,
 };
 
 impl Counters {
-    /// Answers the query of a round. `None` if it is malformed.
+    /// Answers the query of a batch. `None` if it is malformed.
     pub(super) fn fetch(&self, query: &[u8], reply: &mut Vec<u8>) -> Option<()> {
         let (lead_ms, parts) = query.split_first_chunk()?;
         let mut now_us = (self.clock.now_us()).max(self.keyspace.now_ms().saturating_mul(1000));
@@ -65,17 +65,18 @@ impl Counters {
         }
     }
 
-    /// Applies a round of `node`, after decoding it completely. The reply has a decision for each
+    /// Applies a batch of `node`, after decoding it completely. The reply has a decision for each
     /// read/write set. `None` if the entry is malformed; then nothing has changed.
     #[inline(never)]
-    pub(super) fn apply_round(
+    pub(super) fn apply_script_batch(
         &mut self,
         entry: &[u8],
         node: u32,
         index: Index,
         reply: &mut Vec<u8>,
     ) -> Option<()> {
-        let (round, read_write_sets) = Round::decode(entry).filter(|_| self.version >= SCRIPTS)?;
+        let (batch, read_write_sets) =
+            BatchHead::decode(entry).filter(|_| self.version >= SCRIPTS)?;
         let is_valid = |read_write_set| {
             ReadWriteSetHead::decode(read_write_set).is_some_and(|it| it.1.is_well_formed())
         };
@@ -110,11 +111,11 @@ impl Counters {
             let lock = AdvisoryLock {
                 owner: Owner {
                     node,
-                    is_slow: round.is_slow,
+                    is_slow: batch.is_slow,
                 },
                 job,
                 index,
-                end_ms: now_ms + i64::from(round.lock_ms),
+                end_ms: now_ms + i64::from(batch.lock_ms),
             };
             let keys = operations.clone().filter_map(|operation| match operation {
                 Operation::Key { key, .. } => Some(key),
