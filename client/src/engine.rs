@@ -474,7 +474,7 @@ impl<T> Engine<T> {
     }
 
     /// Fails the requests that have timed out. Fails all requests at once if the engine has no
-    /// link, and every address has refused the client in the search's last round.
+    /// link, and every address has refused the client in the search's last cycle.
     fn give_up(&mut self, now_us: u64, done: &mut impl Done<T>) {
         let awaits_group = self.finder.first.is_some() && !self.is_pinned;
         let refusal = self.finder.take_refusal(awaits_group);

@@ -3,7 +3,7 @@
 //!
 //! # The search
 //!
-//! The finder tries one address at a time: it connects, and reads the node's status. A *round*
+//! The finder tries one address at a time: it connects, and reads the node's status. A *cycle*
 //! tries all addresses, and is followed by a pause that doubles. The search stops while the
 //! connected node has the wanted role. Nodes do not know each other's ports for clients, so there
 //! are no redirects. That also works behind a load balancer.
@@ -42,11 +42,11 @@ use crate::names::{self, Lookup};
 use crate::options::Options;
 use crate::time::{NEVER, micros};
 
-/// The first pause between two rounds, short enough not to delay a failover.
+/// The first pause between two cycles, short enough not to delay a failover.
 const FIRST_PAUSE_US: u64 = 10_000;
-/// The longest pause between two rounds while the client has no healthy node.
+/// The longest pause between two cycles while the client has no healthy node.
 const MAX_URGENT_PAUSE_US: u64 = 200_000;
-/// The longest pause between two rounds while a follower serves the requests.
+/// The longest pause between two cycles while a follower serves the requests.
 const MAX_PAUSE_US: u64 = 5_000_000;
 
 /// How a finder reaches an address.
@@ -107,7 +107,7 @@ pub(crate) struct Finder {
     /// The socket addresses of that address's name that are still to be tried, the next one last.
     resolved: Vec<SocketAddr>,
     step: Step,
-    /// The pause after the present round.
+    /// The pause after the present cycle.
     pause_us: u64,
     /// The number of the last dialed socket. Each has a new number, so that no link takes the
     /// events of a closed socket.
@@ -120,9 +120,9 @@ pub(crate) struct Finder {
     /// The descent of the last node that was accepted as part of the client's cluster.
     descent: Option<Descent>,
     /// A node that is known to be of the client's cluster has answered for this group in the
-    /// present round.
+    /// present cycle.
     has_met_cluster: bool,
-    /// No such node has answered in the last full round, or since. A node whose cluster is unproven
+    /// No such node has answered in the last full cycle, or since. A node whose cluster is unproven
     /// is then accepted as the last resort.
     is_last_resort: bool,
     /// The status of the first healthy node, or of the first healthy node with the latest
@@ -131,8 +131,8 @@ pub(crate) struct Finder {
     /// How many addresses are still to be tried before the connected node, which was unhealthy when
     /// it was found, gets any request.
     untried: usize,
-    /// A round has ended since the last call of [`take_refusal`](Finder::take_refusal).
-    has_ended_round: bool,
+    /// A cycle has ended since the last call of [`take_refusal`](Finder::take_refusal).
+    has_ended_cycle: bool,
 }
 
 /// The stage of the attempt at the present address.
@@ -182,7 +182,7 @@ impl Finder {
             is_last_resort: false,
             first: None,
             untried: 0,
-            has_ended_round: false,
+            has_ended_cycle: false,
         }
     }
 
@@ -196,7 +196,7 @@ impl Finder {
     }
 
     /// Replaces the addresses, and updates the address indexes of the `links`. An attempt at an
-    /// address that is still listed goes on. If each call restarted the round, frequent calls could
+    /// address that is still listed goes on. If each call restarted the cycle, frequent calls could
     /// keep the search at a hung first node for ever.
     pub(crate) fn set_addresses<'a>(
         &mut self,
@@ -356,7 +356,7 @@ impl Finder {
     }
 
     /// Moves on to the name's next socket address, or else to the next address. After the last
-    /// address, it ends the round and begins the pause. Returns the step that has ended.
+    /// address, it ends the cycle and begins the pause. Returns the step that has ended.
     fn next_address(&mut self, now_us: u64) -> Step {
         let mut until_us = now_us;
         if self.resolved.is_empty() {
@@ -370,7 +370,7 @@ impl Finder {
                 };
                 until_us += self.pause_us;
                 self.pause_us = max_us.min(2 * self.pause_us);
-                self.has_ended_round = true;
+                self.has_ended_cycle = true;
                 self.is_last_resort = !mem::take(&mut self.has_met_cluster);
             }
         }
@@ -393,7 +393,7 @@ impl Finder {
     /// nothing. For example, the client has used group 0 on hosts A and B, and now looks for group
     /// 7. Host C offers group 7 under a uid with anchor 7. C may belong to the same cluster and
     /// share no group with A and B, or it may be part of a copy. So the client takes C only after a
-    /// whole round in which no host with a proven uid has answered for group 7.
+    /// whole cycle in which no host with a proven uid has answered for group 7.
     fn check_descent(&mut self, status: &Status, is_used: bool) -> Result<(), ChannelError> {
         let (uid, generation, random_half) = (
             ClusterUid(status.uid),
@@ -516,7 +516,7 @@ impl Finder {
         }
     }
 
-    /// Returns the error for all pending requests, if a round has just ended in which every address
+    /// Returns the error for all pending requests, if a cycle has just ended in which every address
     /// has refused the client or lacked the group.
     ///
     /// `awaits_group` says that the client has reached the group before. A host without the group
@@ -526,7 +526,7 @@ impl Finder {
             Some(_) => !awaits_group,
             None => matches!(address.problem, Some(ChannelError::Refused(_))),
         };
-        if !mem::take(&mut self.has_ended_round) || !self.addresses.iter().all(refuses) {
+        if !mem::take(&mut self.has_ended_cycle) || !self.addresses.iter().all(refuses) {
             return None;
         }
         let lacking = self.addresses.iter().map(|address| address.lacks);
@@ -598,7 +598,7 @@ mod tests {
     }
 
     /// Whether a client that has used group 0 accepts group 7 from a host with another anchor, in
-    /// the second round. Each round also meets the `other` node.
+    /// the second cycle. Each cycle also meets the `other` node.
     fn takes_further_hosts_beside(other: Status) -> bool {
         let cluster = OwnCluster::default();
         let finder = |group| {

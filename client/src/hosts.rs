@@ -3,7 +3,7 @@
 //!
 //! Opening a stream never waits for a connection. If the host has none, the hub dials it in the
 //! background, and the stream fails at once. The group's search then tries the next address, and
-//! returns in its next round. For example, if host A is dead, a thousand groups go on to B and C
+//! returns in its next cycle. For example, if host A is dead, a thousand groups go on to B and C
 //! without waiting, and only one connection attempt waits for A's timeout.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +20,7 @@ use crate::time::{NEVER, micros};
 /// The pause before a host is dialed again, however many groups are searching.
 const REDIAL_US: u64 = 50_000;
 /// How long a host's refusal is passed on to new streams. Refusals by all hosts fail the pending
-/// requests, so an old refusal counts only as a lost connection. This covers several rounds of a
+/// requests, so an old refusal counts only as a lost connection. This covers several cycles of a
 /// search.
 const REFUSAL_US: u64 = 1_000_000;
 
