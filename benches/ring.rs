@@ -3,7 +3,7 @@
 //! - `hop`: one writer sends a burst and waits until the reader has released it. With bursts of 1
 //!   this is the latency of a hop and back, as the writer polls the reader's counter. With
 //!   `park_at_once`, each burst has to wake the reader.
-//! - `unicast`: one writer streams bursts to one reader, and waits only for room.
+//! - `unicast`: one writer streams bursts to one reader, and waits only for capacity.
 //! - `sequencer`: many writers stream to one reader, like proposals to the consensus stage.
 //! - `deep`: drains a full ring with many writers, by batch limit. The reader scans all published
 //!   slots for each batch, so small batches of a deep ring cost more.

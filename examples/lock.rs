@@ -243,7 +243,7 @@ mod tests {
             let node = cluster.node(id).with_timeout(Duration::MAX);
             let mut load = Vec::new();
             match fault {
-                // Requests that never end take all room of the node.
+                // Requests that never end take all capacity of the node.
                 "overload" => load.extend(std::iter::from_fn(|| node.until_applied(1 << 40).ok())),
                 "partition" => cluster.disconnect(id),
                 "pause" => cluster.pause(id, FAULT + STEP),

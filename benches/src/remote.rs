@@ -70,7 +70,7 @@ impl RemoteLoad {
         time_requests(self, count, Self::poll, |it| &it.writes)
     }
 
-    /// Proposes as many commands as there is room for, then waits for replies.
+    /// Proposes as many commands as there is capacity for, then waits for replies.
     pub fn poll(&mut self) {
         let clock = || self.epoch.elapsed().as_nanos() as u64;
         let (start_ns, mut now_ns, mut seen) = (clock(), 0, 0);

@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 pub struct RequestStats {
     /// Latencies of the requests that succeeded, in nanoseconds.
     pub latency: Histogram<u64>,
-    /// Attempts that were refused for lack of room or of a leader.
+    /// Attempts that were refused for lack of capacity or of a leader.
     pub busy: u64,
     /// Requests that were accepted and then failed, for example because the leader changed.
     pub failed: u64,

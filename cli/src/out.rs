@@ -87,8 +87,8 @@ impl Output {
     pub(crate) fn wrapped(&mut self, text: &str) -> Result<(), CliError> {
         let words = text.trim_start_matches(' ');
         let indent = &text[..text.len() - words.len()];
-        let room = |width: usize| width.saturating_sub(indent.len() + 2);
-        let lines = wrap(words, self.width.map_or(usize::MAX, room));
+        let free_columns = |width: usize| width.saturating_sub(indent.len() + 2);
+        let lines = wrap(words, self.width.map_or(usize::MAX, free_columns));
         let lines = lines.join(&format!("\n{indent}  "));
         self.line(format_args!("{indent}{lines}"))
     }

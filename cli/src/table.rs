@@ -57,7 +57,7 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
             }
         }
         let indent: usize = width_of(&shown[..shown.len() - 1]);
-        let room = width.saturating_sub(indent).max(MIN_WRAPPED_WIDTH);
+        let free_columns = width.saturating_sub(indent).max(MIN_WRAPPED_WIDTH);
         let mut lines = Vec::new();
         for row in &self.rows {
             let cells = shown.iter().map(|&at| {
@@ -70,7 +70,7 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
             let mut cells = Vec::from_iter(cells);
             let last = cells.pop().unwrap_or_default();
             let mut begin = String::from_iter(cells.iter().flat_map(|cell| [cell, GAP]));
-            for part in out::wrap(last.trim_end(), room) {
+            for part in out::wrap(last.trim_end(), free_columns) {
                 lines.push(format!("{begin}{part}").trim_end().to_owned());
                 begin = " ".repeat(indent);
             }

@@ -375,7 +375,7 @@ mod tests {
     use crate::fixtures::LEADER;
 
     #[test]
-    fn a_fetch_that_found_no_room_gets_the_next_free_slot() {
+    fn a_fetch_that_found_no_capacity_gets_the_next_free_slot() {
         let fetch = Call::Fetch(Fetch {
             position: Position::at(1),
             wait_ms: 1000,

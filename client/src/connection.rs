@@ -125,7 +125,7 @@ impl Connection {
     }
 
     /// The outbox, or `None` if it is still full after an attempt to write it to the socket.
-    pub(crate) fn room(&mut self) -> Result<Option<&mut Outbox>, ChannelError> {
+    pub(crate) fn writable_outbox(&mut self) -> Result<Option<&mut Outbox>, ChannelError> {
         if self.channel.outbox.unsent_bytes() >= MAX_UNSENT_BYTES {
             self.flush()?;
         }

@@ -296,7 +296,7 @@ impl SharedConnection {
 
     fn send(&mut self, socket: usize, ends: &mut impl Ends) -> Result<(), ChannelError> {
         while let Some(&number) = self.senders.front() {
-            let Some(outbox) = self.connection.room()? else {
+            let Some(outbox) = self.connection.writable_outbox()? else {
                 return Ok(()); // An event of the socket follows.
             };
             self.senders.pop_front();

@@ -107,8 +107,8 @@ impl Link {
     /// The outbox, or `None` while it is full.
     pub(crate) fn outbox(&mut self) -> Result<Option<&mut Outbox>, ChannelError> {
         match &mut self.transport {
-            Transport::Own(connection) => connection.room(),
-            Transport::Shared(stream) => Ok(stream.room()),
+            Transport::Own(connection) => connection.writable_outbox(),
+            Transport::Shared(stream) => Ok(stream.writable_outbox()),
         }
     }
 

@@ -89,7 +89,7 @@ impl Stream {
     }
 
     /// The outbox, or `None` while it is full.
-    pub(crate) fn room(&mut self) -> Option<&mut Outbox> {
+    pub(crate) fn writable_outbox(&mut self) -> Option<&mut Outbox> {
         Some(&mut self.outbox).filter(|outbox| outbox.unsent_bytes() < MAX_UNSENT_BYTES)
     }
 }
@@ -122,7 +122,7 @@ impl Stream {
     /// Moves the stream's frames to the connection's outbox. Returns whether the stream was full,
     /// in which case its engine may have more to send.
     pub(crate) fn send(&mut self, to: &mut Outbox) -> bool {
-        let was_full = self.room().is_none();
+        let was_full = self.writable_outbox().is_none();
         to.take_from(&mut self.outbox);
         self.outbox.shrink_to(MAX_KEPT_BYTES);
         self.is_queued = false;

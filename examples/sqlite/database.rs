@@ -184,7 +184,7 @@ impl StateMachine for Database {
     }
 
     /// Replaces the file. No reader has it open, because each holds a guard. The old file goes
-    /// first, to make room: a start that finds none restores the snapshot again.
+    /// first, to free space: a start that finds none restores the snapshot again.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let (path, incoming) = (self.dir.join(FILE), self.dir.join(INCOMING));
         self.executor.connection = Connection::open_in_memory().map_err(io::Error::other)?;

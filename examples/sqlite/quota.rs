@@ -4,10 +4,10 @@
 //! Pages and free space differ between the nodes, so `apply` looks at neither. The node that
 //! proposes a write does, and puts [bounds](super::bounds) into the command:
 //!
-//! 1. A write is first proposed as a *small* one, whose bounds are too tight to fill the room that
+//! 1. A write is first proposed as a *small* one, whose bounds are too tight to fill the space that
 //!    the quota leaves. Nearly all writes end here.
-//! 2. A write that exceeds them, or finds no room, gets a *trial*: this node alone runs it, and
-//!    rolls it back. If it needs too much space, it is refused, and never reaches the log.
+//! 2. A write that exceeds them, or finds no free space, gets a *trial*: this node alone runs it,
+//!    and rolls it back. If it needs too much space, it is refused, and never reaches the log.
 //! 3. Otherwise it is proposed with the work and the growth that the trial has measured.
 //!
 //! A command without a [`Header`] has no bounds, as in the logs from before version 2.
@@ -51,8 +51,8 @@ pub(crate) enum Header {
     Small { ticks: u64 },
     /// A query. Its answer is a refusal, or the header `Tried`.
     Trial { quota_bytes: u64 },
-    /// A write after its trial. Concurrent trials see the same room, so the state sums the `growth`
-    /// of all such writes, in bytes. With this write, the sum must not exceed `max_sum`.
+    /// A write after its trial. Concurrent trials see the same space, so the state sums the
+    /// `growth` of all such writes, in bytes. With this write, the sum must not exceed `max_sum`.
     Tried {
         ticks: u64,
         growth: u64,
@@ -89,10 +89,10 @@ impl Usage {
         self.quota_bytes.load(Relaxed)
     }
 
-    /// The command for a write without a trial, if there is room for one.
+    /// The command for a write without a trial, if there is space for one.
     pub(crate) fn small_write(&self, dir: &Path, quota_bytes: u64, sql: &str) -> Option<Vec<u8>> {
-        // To write a row takes several steps, which leaves room for concurrent writes.
-        let ticks = self.room(dir, quota_bytes).ok()? / SMALL_ROW_BYTES / STEPS_PER_TICK;
+        // To write a row takes several steps, which leaves a margin for concurrent writes.
+        let ticks = self.free_space(dir, quota_bytes).ok()? / SMALL_ROW_BYTES / STEPS_PER_TICK;
         let ticks = ticks.min(SMALL_TICKS);
         let is_safe = !self.schema_has_printf.load(Relaxed) && !may_call_printf(sql);
         (ticks > 0 && is_safe).then(|| Header::Small { ticks }.with_sql(sql))
@@ -103,9 +103,9 @@ impl Usage {
     }
 
     /// By how many bytes the database may grow. Other programs may have filled the volume.
-    fn room(&self, dir: &Path, quota_bytes: u64) -> io::Result<u64> {
-        let room = quota_bytes.saturating_sub(self.used_bytes());
-        Ok(room.min(free_bytes(dir)? / 4))
+    fn free_space(&self, dir: &Path, quota_bytes: u64) -> io::Result<u64> {
+        let free_space = quota_bytes.saturating_sub(self.used_bytes());
+        Ok(free_space.min(free_bytes(dir)? / 4))
     }
 
     /// Reads all figures from a new connection, or after a checkpoint.
@@ -199,7 +199,7 @@ pub(crate) fn try_write(
     quota_bytes: u64,
     sql: &[u8],
 ) -> Fallible<Header> {
-    let (used, room) = (usage.used_bytes(), usage.room(dir, quota_bytes)?);
+    let (used, free_space) = (usage.used_bytes(), usage.free_space(dir, quota_bytes)?);
     let before = page_bytes(&executor.connection)?;
     // A migration copies a table before it drops the old one, and may need temporary files too.
     let copy_bytes = quota_bytes.max(used).max(MIN_TRIAL_BYTES / 2);
@@ -211,25 +211,25 @@ pub(crate) fn try_write(
         max_length: None,
         space: Some(Space::new(dir, copy_bytes.saturating_mul(2))?),
     };
-    let no_room = format!(
+    let no_space = format!(
         "the write needs too much space: the database has {used} bytes of its quota of \
-         {quota_bytes}, and room for {room} more. Delete rows, split the write, or restart the \
+         {quota_bytes}, and room for {free_space} more. Delete rows, split the write, or restart the \
          nodes with more space or a higher --quota-mib"
     );
     let ticks = match executor.execute(sql, Some(&bounds), &mut Vec::new()) {
-        Err(error) if error.to_string() == OUT_OF_BOUNDS => return Err(no_room.into()),
-        Err(error) if code_of(&*error) == Some(ErrorCode::DiskFull) => return Err(no_room.into()),
+        Err(error) if error.to_string() == OUT_OF_BOUNDS => return Err(no_space.into()),
+        Err(error) if code_of(&*error) == Some(ErrorCode::DiskFull) => return Err(no_space.into()),
         outcome => outcome?,
     };
     let growth = page_bytes(&executor.connection)?.saturating_sub(before);
-    if growth > room {
-        return Err(no_room.into());
+    if growth > free_space {
+        return Err(no_space.into());
     }
     Ok(Header::Tried {
         // Other writes may come first. If they make this one much larger, it needs another trial.
         ticks: ticks + ticks / 4 + 10,
         growth,
-        max_sum: sum_of_growth(&executor.connection)?.saturating_add(room),
+        max_sum: sum_of_growth(&executor.connection)?.saturating_add(free_space),
     })
 }
 

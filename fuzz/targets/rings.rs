@@ -73,7 +73,7 @@ pub(super) fn check(data: &[u8]) {
             }
         }
         if let Writer::One(sender) = &mut writer {
-            assert_eq!(sender.room(), capacity - model.len());
+            assert_eq!(sender.free_capacity(), capacity - model.len());
         }
         assert_eq!(reader.is_empty(), model.is_empty());
         assert_eq!(reader.gauge().depth(), model.len());

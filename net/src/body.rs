@@ -125,10 +125,10 @@ mod tests {
     #[test]
     fn a_copy_is_exact_at_every_alignment_and_length() {
         let bytes = Vec::from_iter(1..=90);
-        for (start, room) in (0..=90).flat_map(|start| (0..100).map(move |room| (start, room))) {
+        for (start, len) in (0..=90).flat_map(|start| (0..100).map(move |len| (start, len))) {
             let mut out = [0; 100];
-            let count = RawSlice::of(&bytes).skip(start).copy_to(&mut out[..room]);
-            assert_eq!(out[..count], bytes[start..90.min(start + room)]);
+            let count = RawSlice::of(&bytes).skip(start).copy_to(&mut out[..len]);
+            assert_eq!(out[..count], bytes[start..90.min(start + len)]);
             assert_eq!(out[count..], [0; 100][count..]);
         }
     }

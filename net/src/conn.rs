@@ -178,7 +178,7 @@ impl Conn {
     /// Reads once into the receive buffer, if data is available.
     pub(crate) fn read(&mut self, now: Instant) -> Result<(), Reason> {
         let spare = self.buffer.spare();
-        let room = spare.len();
+        let free_bytes = spare.len();
         let partial_bytes = self.stream.partial_bytes();
         match self.stream.read(spare) {
             Ok(0) => Err(self.closed()),
@@ -191,7 +191,7 @@ impl Conn {
                 // A short read means that the socket is empty and the next bytes raise a new edge.
                 // An end-of-file that was already signaled raises none, so keep reading until it is
                 // seen.
-                if count < room && !self.peer_closed && self.stream.reads_all() {
+                if count < free_bytes && !self.peer_closed && self.stream.reads_all() {
                     self.readable = false;
                 }
                 Ok(())
@@ -260,7 +260,7 @@ impl Conn {
         Ok(written)
     }
 
-    /// Writes what TLS has to send, as far as the socket has room.
+    /// Writes what TLS has to send, as far as the socket has free space.
     pub(crate) fn flush(&mut self) -> Result<(), Reason> {
         match self.stream.flush() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable = false,
@@ -270,7 +270,7 @@ impl Conn {
         Ok(())
     }
 
-    /// Sends a frame of the handshake, for which the socket of a new connection has room.
+    /// Sends a frame of the handshake, for which the socket of a new connection has space.
     pub(crate) fn send_at_once(&mut self, label: Label, head: &[u8]) -> Result<(), Reason> {
         let header = header(label, head, 0, None);
         let sent = self

@@ -116,7 +116,7 @@ pub enum Reason {
     Replaced,
     /// The peer was removed from the list of peers, or its address changed.
     Removed,
-    /// Closed to make room, before the other side had identified itself.
+    /// Closed to free up capacity, before the other side had identified itself.
     Evicted,
 }
 
@@ -269,7 +269,7 @@ impl std::error::Error for TlsProblem {}
 pub enum SendError {
     /// The node is not connected, or not a peer.
     Down,
-    /// The lane is full. Room becomes available as the peer reads.
+    /// The lane is full. Capacity becomes available as the peer reads.
     Full,
     /// The frame exceeds `Config::max_frame_bytes`, or 64 KiB on the small lane, or its head
     /// exceeds 64 KiB - 1.

@@ -429,8 +429,8 @@ pub(crate) struct Expect {
     pub(crate) node: NodeId,
     /// The dialed peer; `None` on the accepting side.
     pub(crate) dialed: Option<NodeId>,
-    /// Whether the sender is a peer, or there is room for another unlisted one.
-    pub(crate) has_room: bool,
+    /// Whether the sender is a peer, or there is capacity for another unlisted one.
+    pub(crate) has_capacity: bool,
     /// The connected process that keeps the sender of the hello out.
     pub(crate) replaced_by: Option<u64>,
     /// On the accepting side: the peer may have sent this hello before it accepted a connection
@@ -508,7 +508,7 @@ pub(crate) fn check(hello: &Hello, expect: &Expect) -> Result<(), Refusal> {
             theirs,
         });
     }
-    if !expect.has_room {
+    if !expect.has_capacity {
         return Err(Refusal::TooManyUnlisted { ours, theirs });
     }
     if let Some(ours) = expect.replaced_by {
@@ -536,7 +536,7 @@ mod tests {
         guard: 0,
         node: NodeId(5),
         dialed: None,
-        has_room: true,
+        has_capacity: true,
         replaced_by: None,
         crosses: false,
     };
@@ -647,7 +647,7 @@ mod tests {
             ),
             (
                 |_| {},
-                |expect| expect.has_room = false,
+                |expect| expect.has_capacity = false,
                 Refusal::TooManyUnlisted { ours, theirs },
             ),
             (

@@ -197,7 +197,7 @@ impl<B: FrameBody> Net<B> {
             guard: conn.guard.kind(),
             node: self.config.node_id,
             dialed,
-            has_room: peer.is_some() || self.has_room_for_unlisted(),
+            has_capacity: peer.is_some() || self.has_capacity_for_unlisted(),
             replaced_by: peer.and_then(|peer| peer.replacement_of(hello)),
             crosses: dialed.is_none() && self.may_cross(hello.node),
         }
@@ -247,7 +247,7 @@ impl<B: FrameBody> Net<B> {
             greeting.extend_from_slice(&header(PROOF, &proof, 0, None));
             greeting.extend_from_slice(&proof);
         }
-        // A new connection's socket buffer has room for these few bytes.
+        // A new connection's socket buffer has space for these few bytes.
         conn.stream.write(&[IoSlice::new(&greeting)])?;
         Client::accepted(conn, self.config.max_client_message_bytes)
     }

@@ -145,7 +145,7 @@ impl<B: FrameBody> Net<B> {
         })
     }
 
-    pub(crate) fn has_room_for_unlisted(&self) -> bool {
+    pub(crate) fn has_capacity_for_unlisted(&self) -> bool {
         let unlisted = || self.peers.iter().filter(|peer| !peer.listed);
         unlisted().count() < self.config.max_unlisted || unlisted().any(|peer| !peer.up)
     }

@@ -281,7 +281,7 @@ impl<B: FrameBody> Net<B> {
 
     /// Queues a frame whose body, if any, has its own checksums: the frame's checksum covers only
     /// the header and the head. The next [`Net::flush`] or poll writes it, as soon as the socket
-    /// has room.
+    /// has free space.
     ///
     /// `head` is copied, and so is a body on the small lane. `group` and `kind` are passed to the
     /// receiver.
@@ -374,18 +374,18 @@ impl<B: FrameBody> Net<B> {
 
     /// The longest frame, header and head included, that the bulk lane to this peer accepts now. 0
     /// if the peer is not connected.
-    pub fn room(&self, to: NodeId) -> usize {
+    pub fn free_bytes(&self, to: NodeId) -> usize {
         self.peer(to)
             .filter(|peer| peer.up)
-            .map_or(0, |peer| peer.queue.bulk_room())
+            .map_or(0, |peer| peer.queue.free_bulk_bytes())
     }
 
     /// The bytes on the bulk lane to this peer; `usize::MAX` if the lane takes no further frame.
     pub fn bulk_bytes(&self, to: NodeId) -> usize {
-        match self.peer(to).map(|peer| peer.queue.bulk_room()) {
+        match self.peer(to).map(|peer| peer.queue.free_bulk_bytes()) {
             None => 0,
             Some(0) => usize::MAX,
-            Some(room) => self.config.bulk_queue_bytes - room,
+            Some(free_bytes) => self.config.bulk_queue_bytes - free_bytes,
         }
     }
 
@@ -425,8 +425,8 @@ impl<B: FrameBody> Net<B> {
         self.rejected.clone()
     }
 
-    /// Writes queued frames to the sockets that have room, several frames per system call. Call it
-    /// once per loop iteration, after the sends; a poll does it as well.
+    /// Writes queued frames to the sockets that have free space, several frames per system call.
+    /// Call it once per loop iteration, after the sends; a poll does it as well.
     pub fn flush(&mut self) {
         for peer in &mut self.peers {
             let Some(conn) = peer.conn.and_then(|key| self.conns.get_mut(key)) else {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariants: `start <= end <= len`. After [`ReceiveBuffer::spare`], the frame that begins at
-//! `start` has room for at least one more byte. The buffer never exceeds `max_frame_bytes`, and
+//! `start` has space for at least one more byte. The buffer never exceeds `max_frame_bytes`, and
 //! grows only for a frame whose length was checked.
 
 use crate::frame::{Decoded, Frame, FrameError, HEADER_BYTES, decode};

@@ -99,7 +99,7 @@ impl<B: FrameBody> SendQueue<B> {
         let total = frame_bytes(head.len(), body_bytes);
         match lane {
             Lane::Small => {
-                if self.small.room() < total {
+                if self.small.free_bytes() < total {
                     return Err(Full);
                 }
                 self.small.push(&header(label, head, body_bytes, covered));
@@ -108,7 +108,7 @@ impl<B: FrameBody> SendQueue<B> {
             }
             Lane::Bulk => {
                 let head_bytes = HEADER_BYTES + head.len();
-                if self.bulk_room() < total || self.heads.room() < head_bytes {
+                if self.free_bulk_bytes() < total || self.heads.free_bytes() < head_bytes {
                     return Err(Full);
                 }
                 self.heads.push(&header(label, head, body_bytes, covered));
@@ -126,7 +126,7 @@ impl<B: FrameBody> SendQueue<B> {
 
     /// The longest frame that the bulk lane accepts now, in bytes, provided that its head has a
     /// usual length.
-    pub(crate) fn bulk_room(&self) -> usize {
+    pub(crate) fn free_bulk_bytes(&self) -> usize {
         if self.bulk.len() < self.max_bulk_frames {
             self.max_bulk_bytes - self.bulk_bytes
         } else {
@@ -272,16 +272,16 @@ impl Ring {
         }
     }
 
-    fn room(&self) -> usize {
+    fn free_bytes(&self) -> usize {
         self.bytes.len() - self.len
     }
 
     fn push(&mut self, bytes: &[u8]) {
         assert!(
-            bytes.len() <= self.room(),
+            bytes.len() <= self.free_bytes(),
             "cannot push {} bytes: there is room for {}",
             bytes.len(),
-            self.room()
+            self.free_bytes()
         );
         let at = (self.start + self.len) % self.bytes.len();
         let (first, second) = bytes.split_at(bytes.len().min(self.bytes.len() - at));
@@ -404,7 +404,7 @@ mod tests {
             .take_while(|_| push(&mut queue, Lane::Bulk, 101, 3000).is_ok())
             .count();
         assert_eq!(taken, 6, "20,000 bytes in frames of 3,036");
-        assert_eq!(queue.bulk_room(), 20_000 - 6 * 3036);
+        assert_eq!(queue.free_bulk_bytes(), 20_000 - 6 * 3036);
         push(&mut queue, Lane::Small, 1, 0).expect("the small lane has its own room");
         let taken = (0..1000)
             .take_while(|_| push(&mut queue, Lane::Small, 1, 0).is_ok())
@@ -416,7 +416,7 @@ mod tests {
             .take_while(|_| push(&mut queue, Lane::Bulk, 101, 0).is_ok())
             .count();
         assert_eq!(
-            (taken, queue.bulk_room()),
+            (taken, queue.free_bulk_bytes()),
             (8, 0),
             "8 frames, however short"
         );

@@ -32,12 +32,12 @@ fn fill(slot: &mut Slot, writer: u64, number: u64) {
 fn read(mut receiver: Receiver<Slot>, sleeper: &Sleeper, writers: u64) {
     let (mut next, mut left) = (vec![0; writers as usize], writers * MESSAGES);
     while left > 0 {
-        let (limit, mut room) = (1 + left as usize % 7, 1 + left % 3);
+        let (limit, mut capacity) = (1 + left as usize % 7, 1 + left % 3);
         let taken = receiver.drain_while(limit, |slot| {
-            if room == 0 {
+            if capacity == 0 {
                 return Take::Stop;
             }
-            room -= 1;
+            capacity -= 1;
             let (writer, number) = (slot[0], slot[1]);
             assert_eq!(slot[2], writer ^ number);
             assert!(slot[3..].iter().all(|&n| n == number));

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use once_cell::race::OnceBox;
 
-use crate::room_request::RoomRequest;
+use crate::capacity_request::CapacityRequest;
 
 /// Number of threads that can send simultaneously without yielding.
 pub const STRIPES: usize = 16;
@@ -84,7 +84,7 @@ pub(crate) struct Counters {
     pub(crate) sender: SenderCounters,
     pub(crate) name: &'static str,
     capacity_log2: u8,
-    pub(crate) room_request: RoomRequest,
+    pub(crate) capacity_request: CapacityRequest,
     /// Marks that lead the reader to another array; of a ring with one writer. The count wraps:
     /// the reader is behind by one mark for each size of array at most.
     marks: AtomicU16,
@@ -92,7 +92,7 @@ pub(crate) struct Counters {
     has_larger: AtomicBool,
     /// The slots are never released.
     pub(crate) is_preallocated: AtomicBool,
-    /// The reader has a waker of the writer, and uses it after a request for room.
+    /// The reader has a waker of the writer, and uses it after a request for capacity.
     pub(crate) wakes_on_request: AtomicBool,
     /// The stripes, in a ring with many writers.
     pub(crate) stripes: OnceBox<[Line<Stripe>; STRIPES]>,
@@ -147,7 +147,7 @@ impl Counters {
             stripes: OnceBox::new(),
             sender: SenderCounters::default(),
             received: AtomicU64::new(0),
-            room_request: RoomRequest::default(),
+            capacity_request: CapacityRequest::default(),
             larger: Mutex::default(),
         })
     }

@@ -1,8 +1,8 @@
 //! A list of numbered items with many writers and one reader, which takes all of them at once.
 //!
-//! It replaces a ring where each item has a slot of its own elsewhere, with room for a link. Adding
-//! an item costs one compare-and-swap, the list is never full, and only the first item of a batch
-//! wakes the reader. So no writer has to hold items back in order to send them cheaply.
+//! It replaces a ring where each item has a slot of its own elsewhere, with space for a link.
+//! Adding an item costs one compare-and-swap, the list is never full, and only the first item of a
+//! batch wakes the reader. So no writer has to hold items back in order to send them cheaply.
 //!
 //! ```text
 //!   newest ─▶ 7 ─▶ 3 ─▶ 9 ─▶ none        take() turns the links around:  9 ─▶ 3 ─▶ 7 ─▶ none

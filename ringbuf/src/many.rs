@@ -92,7 +92,7 @@ struct Handle<T> {
 impl<T> Handle<T> {
     /// The most slots that one claim may take: slots that are still in smaller arrays count towards
     /// the capacity.
-    fn room(&mut self, counters: &Counters) -> usize {
+    fn free_capacity(&mut self, counters: &Counters) -> usize {
         self.is_alone = self.is_alone || !counters.has_larger();
         if self.is_alone {
             return self.slots;
@@ -171,7 +171,7 @@ impl<T: Send + Sync + 'static> ManySender<T> {
                 continue;
             };
             let handle: &mut Handle<T> = handle.downcast_mut().expect("the type of the slots");
-            let published = handle.room(&shared.counters) > 0
+            let published = handle.free_capacity(&shared.counters) > 0
                 && handle
                     .producer
                     .try_publish(|slot| {
@@ -226,7 +226,7 @@ impl<T: Send + Sync + 'static> ManySender<T> {
                 continue;
             };
             let handle: &mut Handle<T> = handle.downcast_mut().expect("the type of the slots");
-            let mut batch = handle.room(&shared.counters).min(count - sent);
+            let mut batch = handle.free_capacity(&shared.counters).min(count - sent);
             while batch > 0 {
                 let published = handle.producer.try_batch_publish(batch, |mut slots| {
                     outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -304,7 +304,7 @@ impl<T: Send + Sync + 'static> Shared<T> {
 }
 
 impl<T> Shared<T> {
-    /// Whether a larger array would make room, when that of `slots` has none.
+    /// Whether a larger array would free up capacity, when that of `slots` has none.
     fn can_grow(&self, slots: usize) -> bool {
         let capacity = self.counters.capacity();
         slots < capacity && self.counters.depth() < capacity as u64
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_sent_as_far_as_a_growing_ring_has_room() {
+    fn a_batch_is_sent_as_far_as_a_growing_ring_has_capacity() {
         let (sender, mut receiver) = ring_many("batches", 256, || 0, Waker::none());
         let send = |first, count| {
             sender.try_send_many_waking_if(count, |at, slot| *slot = first + at, || true)

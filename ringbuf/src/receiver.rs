@@ -58,7 +58,7 @@ impl<T: Send + Sync + 'static> Receiver<T> {
     }
 
     /// Wakes `writer` at the end of a batch that released slots, if the single writer has been
-    /// refused: by `try_send`, `has_room` or `has_free_slot`, or because `release_slots` had to
+    /// refused: by `try_send`, `has_capacity` or `has_free_slot`, or because `release_slots` had to
     /// keep the slots. Each refusal leads to one wake-up at most.
     pub fn wake_on_request(&mut self, writer: Waker) {
         self.progress.writer = writer;
@@ -288,7 +288,7 @@ impl<P: Poll> Drop for Batch<'_, P> {
         self.progress.received += self.taken as u64;
         self.progress.counters.set_received(self.progress.received);
         let counters = &self.progress.counters;
-        if counters.wakes_on_request.load(Relaxed) && counters.room_request.take() {
+        if counters.wakes_on_request.load(Relaxed) && counters.capacity_request.take() {
             self.progress.writer.wake();
         }
     }

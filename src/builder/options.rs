@@ -405,7 +405,7 @@ impl<T: HasGroup> Builder<T> {
     }
 
     /// Requests in flight on this node; further ones are `Busy` (backpressure). The keep-alives of
-    /// sessions have room for as many again, up to 1,024. A power of two. Default: 16,384.
+    /// sessions have capacity for as many again, up to 1,024. A power of two. Default: 16,384.
     /// Minimum: 64. Maximum: 16,777,216.
     #[doc(alias = "backpressure")]
     pub fn max_pending(mut self, value: usize) -> Self {
@@ -600,10 +600,11 @@ impl Builder<Node> {
 
     /// Lets a directory take the id of the configuration if no other node depends on its present
     /// one: it has no entries, or its node is the only member. So a single server whose id was a
-    /// default can become any line of a list. The start then copies the state once, and needs room
-    /// for two more copies meanwhile. Not for a state machine with a disk of its own. The copy is
-    /// another history: positions of its feed get `OtherHistory`, and a directory with a [named
-    /// hold](Node::hold_log) is refused. Default: false, the directory of another node is refused.
+    /// default can become any line of a list. The start then copies the state once, and needs free
+    /// space for two more copies meanwhile. Not for a state machine with a disk of its own. The
+    /// copy is another history: positions of its feed get `OtherHistory`, and a directory with a
+    /// [named hold](Node::hold_log) is refused. Default: false, the directory of another node is
+    /// refused.
     pub fn renumber(mut self, may: bool) -> Self {
         self.config.group.renumber = may;
         self

@@ -15,9 +15,9 @@ impl Host {
     ///
     /// `open` gets the number of a group, and a builder that joins the group, or rejoins it after
     /// the loss of the disk. It adds the options, and starts the group with an empty state machine.
-    /// That start fails if the volume has no room for the replica. The function runs on a thread of
-    /// the administration server, may block, and is called for several groups at the same time. Its
-    /// error is shown to the operator. The host owns the function, so a `Host` handle inside it
+    /// That start fails if the volume has no space for the replica. The function runs on a thread
+    /// of the administration server, may block, and is called for several groups at the same time.
+    /// Its error is shown to the operator. The host owns the function, so a `Host` handle inside it
     /// would never be dropped.
     ///
     /// The host keeps the returned handle while it has the replica. When a replica has moved to

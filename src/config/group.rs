@@ -444,8 +444,8 @@ impl GroupConfig {
         2 * longest.max(self.max_entry_bytes)
     }
 
-    /// Whether the last quarter of a segment takes several batches, so that a log can still make
-    /// room there.
+    /// Whether the last quarter of a segment takes several batches, so that a log can still free
+    /// space there.
     pub(crate) fn has_long_segments(&self) -> bool {
         self.longest_message() as u64 <= self.segment_bytes / 4
     }

@@ -4,8 +4,8 @@ mod admin;
 mod open_files;
 mod ports;
 mod replicas;
-mod room;
 mod roster;
+mod space;
 mod spread;
 mod stored;
 #[cfg(test)]
@@ -28,8 +28,8 @@ use crate::flow::links::shared::Stop;
 use crate::host::open_files::OpenFiles;
 use crate::host::ports::Ports;
 use crate::host::replicas::Replicas;
-use crate::host::room::Room;
 use crate::host::roster::{StoredRoster, check_zone};
+use crate::host::space::SpaceBudget;
 use crate::host::spread::Spreader;
 use crate::node::Node;
 use crate::request::completion_queue::CompletionQueue;
@@ -108,7 +108,7 @@ struct Inner {
     open_files: OpenFiles,
     ports: Ports,
     replicas: Replicas,
-    room: Room,
+    space: SpaceBudget,
     roster: StoredRoster,
     /// See [`Builder::zone`](crate::Builder::zone).
     zone: Option<String>,
@@ -301,7 +301,7 @@ impl Host {
             open_files: OpenFiles::default(),
             ports: Ports::default(),
             replicas: Replicas::default(),
-            room: Room::default(),
+            space: SpaceBudget::default(),
             roster,
             zone,
         };
@@ -327,7 +327,7 @@ impl Host {
             let unopened = self.inner.nodes.opening().len();
             (self.inner.groups().by_id.len(), unopened)
         };
-        let (threads, room) = (&self.inner.threads, &self.inner.room);
+        let (threads, space) = (&self.inner.threads, &self.inner.space);
         if !threads.directory()?.group_path(id).exists() {
             self.inner
                 .check_not_deleted(&*threads.directory()?, &config.group)?;
@@ -335,15 +335,15 @@ impl Host {
         }
         let _permit = self.inner.open_files.admit(id, count)?;
         let (root, log_bytes) = (&self.inner.config.data_dir, config.group.log_space_bytes());
-        room.admit(&*threads.directory()?, root, id, log_bytes)?;
+        space.admit(&*threads.directory()?, root, id, log_bytes)?;
         let handles = build::open_group(threads, Some(number), config, machine);
-        let handles = handles.inspect_err(|_| room.forget(id))?;
+        let handles = handles.inspect_err(|_| space.forget(id))?;
         opening.handles = Some(handles.clone());
         drop(opening);
         // A queue that is opened from now on finds the group by itself.
         let queues = self.inner.groups().queues.clone();
         for queue in queues.iter().filter_map(Weak::upgrade) {
-            // A new group has room for all of them.
+            // A new group has capacity for all of them.
             queue.add(number, id, &handles.shared.requests.table);
         }
         let node = Node::new(handles, config, None);
@@ -358,7 +358,7 @@ impl Host {
     /// idle one costs no time. `notify` is as for [`Node::completion_queue`], and is also called by
     /// a thread that opens a group.
     ///
-    /// It counts as one of the 15 queues of each group. `None` while one of them has no room.
+    /// It counts as one of the 15 queues of each group. `None` while one of them has no capacity.
     pub fn completion_queue(&self, notify: impl Notify + 'static) -> Option<CompletionQueue> {
         let threads = &self.inner.threads;
         let (number, driving) = (threads.number(), threads.driving().cloned());

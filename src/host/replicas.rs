@@ -139,7 +139,7 @@ impl Host {
             let (is_new, mut members) = (!self.has_directory(group)?, Vec::new());
             if is_new {
                 replicas.clean_up(group)?;
-                inner.room.expect(group, offer);
+                inner.space.expect(group, offer);
                 members.extend(offer.rejoin.iter().map(Member::from));
             }
             let opened = catch_unwind(AssertUnwindSafe(|| open(self, group, generation, members)));
@@ -164,7 +164,7 @@ impl Host {
     /// Removes the files of a new replica that has failed to start. The operator gets the error of
     /// the start, and a later request for the group removes what is left.
     fn undo_start(&self, group: u32) {
-        self.inner.room.forget(group);
+        self.inner.space.forget(group);
         let deleted = self.inner.delete_group(group, Deletion::FailedStart);
         if matches!(deleted, Ok(()) | Err(DeleteError::Unknown { .. })) {
             let _ = self.inner.replicas.clean_up(group);

@@ -112,7 +112,7 @@ impl Inner {
         deleted.map_err(|error| DeleteError::Failed(Arc::new(error)))?;
         self.nodes.remove(group);
         self.replicas.release(group);
-        self.room.forget(group);
+        self.space.forget(group);
         let node = self.config.id.0;
         if let Some(Some(voter_view)) = voter_view
             && let Err(error) = self.roster.change(&directory, |it| {
@@ -203,7 +203,7 @@ impl Inner {
     }
 }
 
-/// A replica that has filled the disk leaves no room for the record of its deletion. The record
+/// A replica that has filled the disk leaves no space for the record of its deletion. The record
 /// then comes afterwards, if it fits.
 fn remove(directory: &HostDirectory, group: u32, why: Deletion) -> Result<(), StorageError> {
     if why == Deletion::FailedStart {

@@ -183,7 +183,7 @@ impl Node {
     }
 
     /// Returns a [guard](Node::read_guard) of the view that was published last, at once. It waits
-    /// for no thread of the node and needs no room for a request, so stale reads go on while a
+    /// for no thread of the node and needs no capacity for a request, so stale reads go on while a
     /// command takes long. Takes no lock.
     ///
     /// The view has every command that this node has answered. For that, replies wait for the end

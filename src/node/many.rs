@@ -30,7 +30,7 @@ type Tagged<'a> = &'a [(u64, &'a [u8])];
 impl Node {
     /// Proposes commands in their order, each with its tag, like as many calls of
     /// [`propose_to`](Node::propose_to), but at a fraction of the cost: the call reads the clock
-    /// once, and claims room and wakes the node once for up to 128 commands. A command that is
+    /// once, and claims capacity and wakes the node once for up to 128 commands. A command that is
     /// longer than [`Builder::inline_bytes`](crate::Builder::inline_bytes) or 1 KiB costs as much
     /// as alone.
     ///
@@ -154,11 +154,11 @@ impl Node {
         commands[..most].iter().position(is_beyond).unwrap_or(most)
     }
 
-    /// Submits the first short commands with one claim of the ring, as far as there is room.
-    /// Returns their number.
+    /// Submits the first short commands with one claim of the ring, as far as there is free
+    /// capacity. Returns their number.
     fn submit_runs(&self, caller: Caller, now_us: u64, commands: Tagged<'_>) -> usize {
         let (shared, table) = (&*self.inner.shared, &*self.inner.shared.requests.table);
-        let commands = &commands[..commands.len().min(shared.room_to_propose())];
+        let commands = &commands[..commands.len().min(shared.slots_to_propose())];
         // Run `n` has the commands `bounds[n]..bounds[n + 1]`.
         let (mut tokens, mut bounds, mut runs) = ([Token(0); CLAIM_RUNS], [0; CLAIM_RUNS + 1], 0);
         while runs < CLAIM_RUNS {

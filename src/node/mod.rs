@@ -36,9 +36,9 @@ use crate::node::watch::Watch;
 use crate::request::completion_queue::{CompletionQueue, QueueId};
 use crate::request::failure::Failure;
 use crate::request::pending::{FromReply, Pending};
-use crate::request::room::Wait;
 use crate::request::table::{Caller, WAITING_CALLER};
 use crate::request::token::Token;
+use crate::request::waiting_tasks::Wait;
 use crate::runtime::group::Handles;
 use crate::runtime::group::shutdown::Ending;
 use crate::runtime::threads::HostThreads;
@@ -465,10 +465,11 @@ impl Node {
             .map_err(ReadError::from)
     }
 
-    /// Waits out backpressure: completes when there is room for a request, after one got `Busy`. So
-    /// a task can wait without trying again and again; those that wait continue in turn. Never
-    /// completes within the same millisecond: a node that is `Busy` needs a pause. Other callers
-    /// may take the room first, so call it in a loop. Also completes when the node stops.
+    /// Waits out backpressure: completes when the node has capacity (*room*) for a request, after
+    /// one got `Busy`. So a task can wait without trying again and again; those that wait continue
+    /// in turn. Never completes within the same millisecond: a node that is `Busy` needs a pause.
+    /// Other callers may take that capacity first, so call it in a loop. Also completes when the
+    /// node stops.
     ///
     /// Take the answers of earlier requests: a [`Pending`] that nobody polls keeps its place.
     ///
@@ -496,7 +497,7 @@ impl Node {
         self.wait(pause, false)
     }
 
-    fn wait(&self, pause: Duration, needs_room: bool) -> Wait {
+    fn wait(&self, pause: Duration, needs_capacity: bool) -> Wait {
         let shared = &self.inner.shared;
         let from_us = shared.clock.now_us().saturating_add(micros(pause));
         shared
@@ -504,7 +505,7 @@ impl Node {
             .table
             .waiting()
             .clone()
-            .wait(from_us, needs_room)
+            .wait(from_us, needs_capacity)
     }
 
     /// The timeout of this handle's requests.
@@ -531,7 +532,7 @@ impl Node {
     /// is called when an answer arrives while the reader sleeps (see [`CompletionQueue::sleep`]),
     /// on the apply or the reply stage; a panic in it is caught and logged.
     ///
-    /// `None` while the node has 15 open queues; dropping one makes room.
+    /// `None` while the node has 15 open queues; dropping one frees capacity.
     pub fn completion_queue(&self, notify: impl Notify + 'static) -> Option<CompletionQueue> {
         let shared = &self.inner.shared;
         CompletionQueue::open(shared.requests.table.clone(), shared.identity.group, notify)
@@ -542,8 +543,8 @@ impl Node {
 impl Node {
     /// Sends a message to the leader of the group, which may be this node: it takes it with
     /// [`next_message`](Node::next_message). The message is not replicated and does not wait for a
-    /// disk, and it is lost if the leader changes or has no room. For what is soon repeated, such
-    /// as which clients are alive.
+    /// disk, and it is lost if the leader changes or has no capacity. For what is soon repeated,
+    /// such as which clients are alive.
     ///
     /// # Errors
     /// `TooLarge`, `Busy` and `Stopped`: the message was not sent.
@@ -573,7 +574,7 @@ impl Node {
     /// # Errors
     /// `TooLarge` and `Stopped`: the message was not sent.
     pub fn message_member(&self, to: NodeId, message: &[u8]) -> Result<bool, ProposeError> {
-        /// An eighth of the small lane, so that heartbeats find room.
+        /// An eighth of the small lane, so that heartbeats find free capacity.
         const MAX_BYTES: usize = 32 << 10;
         let shared = &self.inner.shared;
         if message.len() > MAX_BYTES {
@@ -668,7 +669,7 @@ impl Node {
     }
 
     /// Begins a confirmation that renews [`commit_bound`](Node::commit_bound), and wakes a
-    /// quiescent group. Unlike a read, it works while commands take all room for requests. The
+    /// quiescent group. Unlike a read, it works while commands take all capacity for requests. The
     /// confirmation may fail without notice, so repeat the call while the bound is too old.
     pub fn renew_commit_bound(&self) {
         let _ = self.inner.ingress.read.try_send(|slot| {

@@ -95,7 +95,7 @@ impl Node {
         }
         let (table, now_us) = (&shared.requests.table, shared.clock.now_us());
         let token = table.take_with_reserve(caller, now_us, self.limits.timeout_us);
-        let token = token.ok_or_else(|| self.no_room())?;
+        let token = token.ok_or_else(|| self.no_capacity())?;
         let keep_alive = KeepAlive::new(token, kind == EntryKind::Claim, request);
         let keep_alives = &shared.requests.keep_alives;
         if keep_alives.push(keep_alive, self.max_pending()) {

@@ -126,10 +126,10 @@ impl Node {
         Ok(())
     }
 
-    /// Writes a proposal into the ring. `false`: there is no room.
+    /// Writes a proposal into the ring. `false`: there is no capacity.
     pub(super) fn send(&self, kind: ProposalKind, token: Token, command: &[u8]) -> bool {
         let shared = &*self.inner.shared;
-        if shared.requests.intake.beyond_slots() > 0 && shared.room_to_propose() == 0 {
+        if shared.requests.intake.beyond_slots() > 0 && shared.slots_to_propose() == 0 {
             return false;
         }
         let is_large = command.len() > self.inner.inline_bytes;
@@ -222,10 +222,10 @@ impl Node {
         Ok(token)
     }
 
-    /// Refuses a request for which there is no room, unless it has its answer already.
+    /// Refuses a request for which there is no capacity, unless it has its answer already.
     pub(super) fn busy(&self, token: Token) -> Result<Token, Failure> {
         if self.inner.shared.requests.table.cancel(token) {
-            Err(self.no_room())
+            Err(self.no_capacity())
         } else {
             Ok(token)
         }
@@ -249,12 +249,12 @@ impl Node {
             .requests
             .table
             .take(caller, now_us, self.limits.timeout_us, query)
-            .ok_or_else(|| self.no_room())
+            .ok_or_else(|| self.no_capacity())
     }
 
-    /// The failure of a request that finds no room. A node that has ended never makes any.
+    /// The failure of a request that finds no free capacity. A node that has ended never frees any.
     #[cold]
-    pub(super) fn no_room(&self) -> Failure {
+    pub(super) fn no_capacity(&self) -> Failure {
         if self.inner.shared.is_stopped() {
             Failure::Stopped
         } else {

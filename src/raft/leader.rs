@@ -24,7 +24,7 @@ use crate::raft::{Core, EntrySizes, Membership, Message, Output};
 use crate::types::NodeId;
 
 /// Limit on the appends to one peer per input. The next reply allows as many again, so the window
-/// still fills up, and the ring to the network needs room for only this many.
+/// still fills up, and the ring to the network needs capacity for only this many.
 const BURST: usize = 8;
 
 /// The state that exists only while the node leads.
@@ -229,7 +229,7 @@ impl Core {
             let may_send = self.is_connected(self.peers[at].id)
                 && match peer.mode() {
                     Mode::Probe { sent } => !sent,
-                    Mode::Replicate => !is_idle && peer.window().room(&self.config) > 0,
+                    Mode::Replicate => !is_idle && peer.window().free_bytes(&self.config) > 0,
                     Mode::Snapshot { .. } => false,
                 };
             if !may_send {
@@ -291,11 +291,15 @@ impl Core {
         let (peer, last) = (self.progress(at), self.log.last());
         let mut append = self.empty_append(peer.next() - 1);
         if peer.next() <= last {
-            let room = peer.window().room(&self.config);
+            let free_bytes = peer.window().free_bytes(&self.config);
             let (_, cut) = self.log.spans_from(peer.next(), last);
             let cut = sizes.in_memory(self.peers[at].id, peer.next(), cut)?;
-            let (fits, bytes) = sizes.fit(peer.next(), cut, room.min(self.config.max_append_bytes));
-            if bytes > room && !peer.window().is_empty() {
+            let (fits, bytes) = sizes.fit(
+                peer.next(),
+                cut,
+                free_bytes.min(self.config.max_append_bytes),
+            );
+            if bytes > free_bytes && !peer.window().is_empty() {
                 return None;
             }
             (append.spans, append.last) = self.log.spans_from(peer.next(), fits);

@@ -14,7 +14,7 @@ pub(crate) struct Spans {
 }
 
 impl Spans {
-    /// Adds a span. Returns false if there is no room.
+    /// Adds a span. Returns false if there is no capacity.
     pub(crate) fn push(&mut self, term: u64, first: u64) -> bool {
         let Some(slot) = self.spans.get_mut(self.len) else {
             return false;

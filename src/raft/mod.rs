@@ -526,7 +526,7 @@ impl Core {
         self.outputs.len()
     }
 
-    /// Frees the room for messages and requests that do not wait: the group is quiescent.
+    /// Frees the spare memory for messages and requests that do not wait: the group is quiescent.
     pub(crate) fn release_memory(&mut self) {
         self.outputs.shrink_to_fit();
         if let Some(leader) = self.role.as_leader_mut() {

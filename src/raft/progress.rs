@@ -19,7 +19,7 @@ pub(crate) struct Window {
 
 impl Window {
     /// The number of bytes that the next message may carry; 0 when the window is full.
-    pub(crate) fn room(&self, config: &CoreConfig) -> u64 {
+    pub(crate) fn free_bytes(&self, config: &CoreConfig) -> u64 {
         match self.sent.len() {
             0 => config.max_inflight_bytes,
             sent if sent >= config.max_inflight_messages => 0,

@@ -150,7 +150,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// Frees the room for requests that do not wait.
+    /// Frees the spare memory for requests that do not wait.
     pub(super) fn release_memory(&mut self) {
         self.forwarded.release_memory();
     }

@@ -69,7 +69,7 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    /// Frees the room for actions that do not wait.
+    /// Frees the spare memory for actions that do not wait.
     pub(crate) fn release_memory(&mut self) {
         self.deferred.release_memory();
         self.own.release_memory();

@@ -47,7 +47,7 @@ pub(crate) struct QueueInbox {
 }
 
 impl QueueInbox {
-    /// Lets the queue serve a group, unless it does already. False if the group has no room for
+    /// Lets the queue serve a group, unless it does already. False if the group has no capacity for
     /// another queue.
     pub(crate) fn add(&self, mark: usize, group: u32, table: &Arc<Table>) -> bool {
         let mut arrivals = self.arrivals();

@@ -13,13 +13,13 @@ pub(crate) mod park;
 pub(crate) mod pending;
 pub(crate) mod read_guard;
 mod restore_lock;
-pub(crate) mod room;
 pub(crate) mod sinks;
 mod slots;
 pub(crate) mod steps;
 pub(crate) mod table;
 pub(crate) mod time_limits;
 pub(crate) mod token;
+pub(crate) mod waiting_tasks;
 
 #[cfg(test)]
 mod tests;

@@ -170,7 +170,7 @@ fn an_old_token_does_not_reach_a_later_request_of_its_slot() {
 /// A server makes its next request when it has an answer. That may be answered before the queue's
 /// batch has ended.
 #[test]
-fn a_queue_has_room_for_the_answers_that_arrive_while_it_is_read() {
+fn a_queue_has_capacity_for_the_answers_that_arrive_while_it_is_read() {
     let (table, _replied) = table();
     let mut queue = CompletionQueue::open(table.clone(), 0, || ()).expect("a place is free");
     let sink = queue.id().sink;

@@ -5,7 +5,7 @@
 //! disk and no socket. It answers expired requests in the table and unparks the threads that wait
 //! for them. Wakers, callbacks and notifications are user code and left to the reply stage.
 //!
-//! It also lets tasks continue that wait for room (`room.rs`).
+//! It also lets tasks continue that wait for capacity (`waiting_tasks.rs`).
 //!
 //! The thread sleeps until the earliest deadline, and without requests as long as there are none. A
 //! request with an earlier deadline than that wakes it (`Table::take`).
@@ -26,7 +26,7 @@ pub(crate) struct Limits {
     /// user code either.
     changes: Arc<Changes>,
     /// How many more commands the propose ring takes.
-    ring_room: Box<dyn Fn() -> usize + Send>,
+    free_ring_slots: Box<dyn Fn() -> usize + Send>,
     pub(crate) election_timeout_us: u64,
     search_every_us: u64,
     /// The next search comes no earlier.
@@ -39,13 +39,13 @@ impl Limits {
     pub(crate) fn new(
         table: Arc<Table>,
         changes: Arc<Changes>,
-        ring_room: impl Fn() -> usize + Send + 'static,
+        free_ring_slots: impl Fn() -> usize + Send + 'static,
         config: &Config,
     ) -> Self {
         Self {
             table,
             changes,
-            ring_room: Box::new(ring_room),
+            free_ring_slots: Box::new(free_ring_slots),
             election_timeout_us: micros(config.group.election_timeout),
             search_every_us: SEARCH_EVERY_US.min(micros(config.group.proposal_timeout) / 8),
             not_before_us: 0,
@@ -64,7 +64,10 @@ impl Limits {
         }
         let (waiting, mut released) = (self.table.waiting(), 0);
         if now_us >= waiting.next_check_us() {
-            released = waiting.check(now_us, (self.ring_room)().min(self.table.room()));
+            released = waiting.check(
+                now_us,
+                (self.free_ring_slots)().min(self.table.free_slots()),
+            );
         }
         self.next_us = self.next_work_us();
         expired + unparked + released

@@ -191,14 +191,14 @@ impl Connections {
         }
     }
 
-    /// Writes the queued frames as far as the sockets have room.
+    /// Writes the queued frames as far as the sockets have space.
     fn flush(&mut self) {
         self.net.flush();
         self.refill();
     }
 
     /// Writes frames of the outboxes. Afterwards frames wait only for a full socket, which wakes
-    /// this thread when it has room.
+    /// this thread when it has space.
     fn refill(&mut self) {
         while self.multiplexer.release(&mut self.net) > 0 {
             self.net.flush();

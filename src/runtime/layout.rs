@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use crate::config::host::Threads;
 use crate::error::StartError;
 
-/// From this number of cores on, five stage threads leave room for the embedder's own.
+/// From this number of cores on, five stage threads leave cores for the embedder's own.
 const CORES_FOR_PER_STAGE: usize = 8;
 
 /// The assignment of stages to threads: [`Threads`] without `Auto`.

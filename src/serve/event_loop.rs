@@ -415,7 +415,7 @@ impl EventLoop {
                 router.take(stream, kind, body, from)
             })?;
         }
-        // The socket of a lost client takes a short write too, but makes no room for a long one.
+        // The socket of a lost client takes a short write too, but frees no space for a long one.
         if (has_received || has_delivered || has_sent && channel.outbox.unsent_bytes() > 0)
             && now_us >= link.keep_alives_due_us
         {

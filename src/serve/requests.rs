@@ -20,7 +20,7 @@ use crate::util::clock::micros;
 
 /// The commands of one call of the node. Their addresses are on the stack.
 const BATCH_COMMANDS: usize = 256;
-/// The calls of a session have this much room beyond `MAX_CALLS`, so that reads keep none out.
+/// The calls of a session have this much capacity beyond `MAX_CALLS`, so that reads keep none out.
 const SESSION_CALLS: usize = 16;
 
 /// The stream on which a frame has arrived.
@@ -106,7 +106,9 @@ impl Requests {
             let proposed =
                 match from.group.status.max_in_flight as usize - from.stream.in_flight.commands {
                     0 => Err(ProposeError::Busy),
-                    room => node.propose_many_to(self.queue, &batch[..batch.len().min(room)]),
+                    free_capacity => {
+                        node.propose_many_to(self.queue, &batch[..batch.len().min(free_capacity)])
+                    }
                 };
             match proposed {
                 Ok(count) => {
@@ -160,7 +162,7 @@ impl Requests {
                 );
             }
             Call::Fetch(_) | Call::Hold(_)
-                if !self.feeder.has_room(from.stream.in_flight.fetches) =>
+                if !self.feeder.has_capacity(from.stream.in_flight.fetches) =>
             {
                 return answers.send(outbox, tag, Outcome::Busy, 0, &[]);
             }

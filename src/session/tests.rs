@@ -506,7 +506,7 @@ fn a_machine_that_leaves_the_command_after_an_end_is_refused() {
 
 #[test]
 fn long_answers_are_evicted_oldest_first_and_their_commands_stay_applied() {
-    let mut group = Group::new(SMALL); // Room for 200 bytes of long answers: two of 88.
+    let mut group = Group::new(SMALL); // Capacity for 200 bytes of long answers: two of 88.
     let session = group.open();
     let first = group.send(session, 1, 1, &[80]);
     group.send(session, 2, 1, &[80]);

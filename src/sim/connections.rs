@@ -224,7 +224,8 @@ impl SimConnections {
             taken += 1;
         }
         for &from in &peers[..count] {
-            // A socket reports its room once. An announcement that is refused again asks anew.
+            // A socket reports its free space once. An announcement that is refused again asks
+            // anew.
             state.channel(from, me).repeats_announcement = false;
             let (peer, reason) = (state.id_of(from), Reason::Closed);
             while left > 0 {

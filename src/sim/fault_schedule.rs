@@ -12,8 +12,8 @@ pub(super) enum Undo {
     Network,
     /// The wall clock of a host is right again.
     Clock(usize),
-    /// The disk of a host has room again.
-    Room(usize),
+    /// The disk of a host has space again.
+    DiskSpace(usize),
     /// Reads from the disk of a host work again.
     Reads(usize),
 }

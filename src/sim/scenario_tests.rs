@@ -142,7 +142,7 @@ fn a_follower_keeps_only_the_two_newest_snapshots_that_it_has_received() {
 
 /// The follower has a file of each kind, and so little space that it removes them for a snapshot.
 #[test]
-fn the_power_may_fail_at_each_step_of_making_room_and_installing() {
+fn the_power_may_fail_at_each_step_of_freeing_space_and_installing() {
     for step in 0.. {
         let (mut cluster, leader, follower) =
             cluster(|node| node.segment_bytes(64 << 10).max_entry_bytes(8 << 10));
@@ -257,8 +257,8 @@ fn a_leader_that_commits_nothing_refuses_a_held_command_in_time() {
     assert!((3_000..=3_500).contains(&waited_ms), "{waited_ms}");
 }
 
-/// The case of seed 1798769769. The room in the queue is of no use to the next process, which has
-/// no connection.
+/// The case of seed 1798769769. The capacity of the queue is of no use to the next process, which
+/// has no connection.
 #[test]
 fn a_driven_host_sleeps_after_its_predecessor_has_found_a_full_queue() {
     let (mut cluster, leader, follower) = cluster(|it| it);

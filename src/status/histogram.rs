@@ -82,8 +82,8 @@ impl SmallHistogram {
         all
     }
 
-    /// Returns whether there is room for any further value. For one thread only, and only while
-    /// there is room.
+    /// Returns whether there is capacity for any further value. For one thread only, and only while
+    /// there is free capacity.
     pub(crate) fn record(&self, value: u64) -> bool {
         let before = self.buckets[bucket(value)].fetch_add(1, Ordering::Relaxed);
         assert!(before < u8::MAX, "the bucket of {value} is full");

@@ -276,7 +276,7 @@ impl Encoded {
 
     #[inline(never)]
     fn grow(&mut self, more: &[u8]) {
-        // With room for the fields that follow a long one.
+        // With space for the fields that follow a long one.
         let mut long = Vec::with_capacity(4 * INLINE_BYTES + more.len());
         long.extend_from_slice(self.bytes());
         long.extend_from_slice(more);

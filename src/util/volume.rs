@@ -92,7 +92,7 @@ impl Volume {
         reserved.try_into().unwrap_or(u64::MAX)
     }
 
-    /// Ends all holds, since a write has found no room. Free space does not show a quota.
+    /// Ends all holds, since a write has found no free space. Free space does not show a quota.
     pub(crate) fn end_holds(&self) {
         let mut ledger = self.ledger();
         ledger.excess_bytes = 0;

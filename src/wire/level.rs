@@ -19,7 +19,7 @@ impl Level {
     /// records.
     pub(crate) const VOTER_RECORDS: Self = Self(4);
 
-    /// An announcement has room for this many bits.
+    /// An announcement has space for this many bits.
     const BITS: u32 = 5;
 
     /// The level in the lowest bits of an integer.

@@ -92,7 +92,7 @@ impl EntryWriter {
         mut count: u16,
         (mut token, step): (u64, u64),
     ) {
-        // They begin a run if the open one has no room for all.
+        // They begin a run if the open one has no space for all.
         if out.len() + 2 * MAX_PREFIX_BYTES + packed.len() > self.payload_at + MAX_RUN_BYTES {
             self.finish(out);
         }

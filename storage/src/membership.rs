@@ -29,7 +29,7 @@ const HEAD: usize = 24;
 /// Length of a member without its address and without later fields.
 const FIXED: usize = 20;
 const MAX_ADDRESS: usize = 255;
-/// The longest encoding, in bytes. It fits into one copy of a small file, with room for the fields
+/// The longest encoding, in bytes. It fits into one copy of a small file, with space for the fields
 /// before it.
 pub(crate) const MAX_BYTES: usize = 4000;
 

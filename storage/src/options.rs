@@ -103,11 +103,11 @@ impl Options {
             let text = format!("segment_bytes = {segment} must be a multiple of 4096 up to 16 GiB");
             return Err(StorageError::Config(text));
         }
-        let room = segment.saturating_sub(RECORDS_AT + MARKER_LEN as u64);
-        if record > MAX_PAYLOAD || encoded_len(record) as u64 > room {
+        let free_space = segment.saturating_sub(RECORDS_AT + MARKER_LEN as u64);
+        if record > MAX_PAYLOAD || encoded_len(record) as u64 > free_space {
             let text = format!(
                 "max_record_bytes = {record} does not fit: a segment of {segment} bytes has room for \
-                 records of {room} bytes, header included, and the format ends at {MAX_PAYLOAD}"
+                 records of {free_space} bytes, header included, and the format ends at {MAX_PAYLOAD}"
             );
             return Err(StorageError::Config(text));
         }

@@ -272,7 +272,7 @@ fn flood(node: &Node, time: Duration) -> usize {
     while begin.elapsed() < time {
         match node.propose(&command) {
             Ok(next) => pending.push_back(next),
-            // Full: the oldest makes room.
+            // Full: the oldest frees capacity.
             Err(_) => match pending.pop_front() {
                 Some(oldest) => applied += usize::from(oldest.wait().is_ok()),
                 None => std::thread::sleep(Duration::from_millis(1)),

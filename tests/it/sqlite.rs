@@ -562,7 +562,7 @@ fn the_copy_for_a_snapshot_and_a_database_that_was_open_to_all_are_private() {
     files.iter().for_each(|file| assert_private(file));
 }
 
-const NO_ROOM: &str = "refused the write needs too much space";
+const NO_SPACE: &str = "refused the write needs too much space";
 
 #[test]
 fn beyond_the_quota_only_writes_that_grow_the_database_are_refused() {
@@ -572,7 +572,7 @@ fn beyond_the_quota_only_writes_that_grow_the_database_are_refused() {
         format!("INSERT INTO files (data) VALUES (zeroblob({bytes}))")
     }
     assert_eq!(single.write("CREATE TABLE files (data)"), "ok 0");
-    // Concurrent trials see the same room.
+    // Concurrent trials see the same space.
     let commands = [1, 2, 3].map(|id| single.try_write(quota, &insert(id)).expect("it fits"));
     let replies = commands.map(|command| single.write(command));
     assert_eq!(
@@ -588,7 +588,7 @@ fn beyond_the_quota_only_writes_that_grow_the_database_are_refused() {
         "CREATE TABLE k (k PRIMARY KEY) WITHOUT ROWID; INSERT INTO k VALUES (zeroblob(400000))",
     ] {
         let reply = single.write_within(quota, sql);
-        assert!(reply.starts_with(NO_ROOM), "{sql}: {reply}");
+        assert!(reply.starts_with(NO_SPACE), "{sql}: {reply}");
     }
     assert_eq!(single.read(COUNTS), "[[0,2]]");
 
@@ -894,7 +894,7 @@ fn a_huge_write_and_a_full_database_stop_no_node_on_a_small_volume() {
     ] {
         for id in [1, 3] {
             let reply = rig.ask(id, &format!("write {sql}"));
-            assert!(reply.starts_with(NO_ROOM), "{sql}: {reply}");
+            assert!(reply.starts_with(NO_SPACE), "{sql}: {reply}");
         }
     }
     let mut socket = TcpStream::connect(rig.addresses[2]).expect("it listens");
@@ -911,7 +911,7 @@ fn a_huge_write_and_a_full_database_stop_no_node_on_a_small_volume() {
     }
     for id in 1..=3 {
         assert_eq!(rig.ask(id, "read SELECT count(*) FROM report"), "[[8]]");
-        assert!(rig.ask(id, add).starts_with(NO_ROOM));
+        assert!(rig.ask(id, add).starts_with(NO_SPACE));
     }
     assert_eq!(rig.ask(2, "write DELETE FROM report"), "ok 8");
     assert_eq!(rig.ask(3, add), "ok 1");

@@ -134,8 +134,8 @@ fn fill(nodes: &[Node], bytes: u64) {
     while ACKNOWLEDGED_BYTES.load(Relaxed) < goal {
         let in_flight = IN_FLIGHT_BYTES.load(Relaxed);
         let missing = goal.saturating_sub(ACKNOWLEDGED_BYTES.load(Relaxed));
-        let room = missing.min(2 << 20).saturating_sub(in_flight);
-        let count = (room / COMMAND_BYTES) as usize;
+        let free_bytes = missing.min(2 << 20).saturating_sub(in_flight);
+        let count = (free_bytes / COMMAND_BYTES) as usize;
         nodes.by_ref().take(count).for_each(propose);
         thread::sleep(TURN);
     }
@@ -148,8 +148,8 @@ fn load(nodes: &[Node], bytes_per_second: f64, max_in_flight_bytes: u64) {
     let mut offered = 0;
     loop {
         let due = (begin.elapsed().as_secs_f64() * bytes_per_second) as u64 / COMMAND_BYTES;
-        let room = max_in_flight_bytes.saturating_sub(IN_FLIGHT_BYTES.load(Relaxed));
-        let count = (due - offered).min(room / COMMAND_BYTES) as usize;
+        let free_bytes = max_in_flight_bytes.saturating_sub(IN_FLIGHT_BYTES.load(Relaxed));
+        let count = (due - offered).min(free_bytes / COMMAND_BYTES) as usize;
         nodes.by_ref().take(count).for_each(propose);
         offered = due;
         thread::sleep(TURN);

@@ -57,7 +57,7 @@ impl Outbox {
         &mut self.bytes
     }
 
-    /// Continues the last frame if it has this kind and room, and begins one otherwise. The caller
+    /// Continues the last frame if it has this kind and space, and begins one otherwise. The caller
     /// appends a record.
     #[inline]
     pub fn record(&mut self, kind: u8) -> &mut Vec<u8> {

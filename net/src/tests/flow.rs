@@ -123,12 +123,12 @@ fn a_full_lane_refuses_frames_until_it_drains() {
         config.small_queue_bytes = 2048;
     });
     let node = world.node(1);
-    assert_eq!(node.net.room(NodeId(2)), 1 << 20);
+    assert_eq!(node.net.free_bytes(NodeId(2)), 1 << 20);
     let taken = (0..100)
         .take_while(|_| node.bulk(2, 1, 100_000).is_ok())
         .count();
     assert_eq!(taken, (1 << 20) / 100_020);
-    assert_eq!(node.net.room(NodeId(2)), (1 << 20) - taken * 100_020);
+    assert_eq!(node.net.free_bytes(NodeId(2)), (1 << 20) - taken * 100_020);
     assert_eq!(node.bulk(2, 1, 100_000), Err(SendError::Full));
     let small = (0..1000).take_while(|_| node.small(2, 2).is_ok()).count();
     assert_eq!(small, 2048 / 21, "the small lane has room of its own");
@@ -140,7 +140,7 @@ fn a_full_lane_refuses_frames_until_it_drains() {
     world.until("all frames have arrived", |w| {
         w.node(2).frames().count() == taken + small
     });
-    assert_eq!(world.node(1).net.room(NodeId(2)), 1 << 20);
+    assert_eq!(world.node(1).net.free_bytes(NodeId(2)), 1 << 20);
     world.node(1).bulk(2, 1, 100_000).expect("room again");
 }
 

@@ -1,5 +1,5 @@
 //! Tests of a process without free descriptors: connections stay up, the poll does not spin, and
-//! new connections are accepted once there is room.
+//! new connections are accepted once there is free capacity.
 
 use std::fs::File;
 use std::process::Command;
@@ -103,7 +103,7 @@ fn out_of_descriptors_with_silent_connections() {
         None,
         "not at once: an accepted connection may still identify itself"
     );
-    // A connection that ends makes room at any time.
+    // A connection that ends frees capacity at any time.
     drop(silent);
     assert_eq!(raw.until_next(&mut world).0, REFUSE.kind, "it is answered");
     assert_eq!(world.node(2).downs(1), [], "its peer has noticed nothing");

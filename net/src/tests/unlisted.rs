@@ -138,7 +138,7 @@ fn connect(world: &mut World, hello: Hello) -> (Raw, u8, Vec<u8>) {
 }
 
 #[test]
-fn unlisted_peers_are_limited_and_a_disconnected_one_makes_room() {
+fn unlisted_peers_are_limited_and_a_disconnected_one_frees_capacity() {
     let mut world = World::of(1, |config| config.max_unlisted = 2);
     let (first, kind, _) = connect(&mut world, hello(11, 1));
     assert_eq!(kind, HELLO.kind);

@@ -46,7 +46,7 @@ trait Writer {
     fn try_send(&mut self, fill: impl FnOnce(&mut u64)) -> Result<(), Full>;
     /// Whether a panic in `fill` uses up a slot.
     const PANIC_USES_A_SLOT: bool;
-    fn check_room(&mut self, room: usize);
+    fn check_free_capacity(&mut self, free_capacity: usize);
     fn release_slots(&mut self);
 }
 
@@ -57,9 +57,9 @@ impl Writer for Sender<u64> {
         Self::try_send(self, fill)
     }
 
-    fn check_room(&mut self, room: usize) {
-        assert!(self.has_room(room) && !self.has_room(room + 1));
-        assert_eq!(self.room(), room);
+    fn check_free_capacity(&mut self, free_capacity: usize) {
+        assert!(self.has_capacity(free_capacity) && !self.has_capacity(free_capacity + 1));
+        assert_eq!(self.free_capacity(), free_capacity);
     }
 
     fn release_slots(&mut self) {
@@ -74,7 +74,7 @@ impl Writer for ManySender<u64> {
         Self::try_send(self, fill)
     }
 
-    fn check_room(&mut self, _room: usize) {}
+    fn check_free_capacity(&mut self, _free_capacity: usize) {}
 
     fn release_slots(&mut self) {}
 }
@@ -114,7 +114,7 @@ impl Model {
             (self.sent, self.sent - depth as u64)
         );
         assert_eq!(gauge.full_count(), self.full);
-        writer.check_room(self.capacity - depth);
+        writer.check_free_capacity(self.capacity - depth);
     }
 }
 

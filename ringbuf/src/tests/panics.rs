@@ -99,7 +99,7 @@ fn after_a_panic_the_reader_continues_with_the_next_slot() {
         })
     }));
     assert!(drained.is_err());
-    assert_eq!(sender.room(), 2);
+    assert_eq!(sender.free_capacity(), 2);
     let mut got = Vec::new();
     receiver.drain(8, |value| got.push(*value));
     assert_eq!(got, [3, 4]);

@@ -83,8 +83,8 @@ fn a_writer_and_a_reader_that_both_park() {
             scope.spawn(move || read_in_order(receiver, reading, idle, 1, COUNT));
             scope.spawn(move || {
                 for number in 0..COUNT {
-                    while !sender.has_room(1) {
-                        park(&writing, || sender.has_room(1));
+                    while !sender.has_capacity(1) {
+                        park(&writing, || sender.has_capacity(1));
                     }
                     if number % 50 == 0 {
                         sender.release_slots();

@@ -122,11 +122,11 @@ fn a_writer_that_has_to_ask_is_woken_once_for_each_refusal() {
         notified.swap(0, Ordering::Relaxed) > 0
     };
     sender.try_send(|_| ()).unwrap();
-    assert!(sender.has_room(3) && !wakes());
+    assert!(sender.has_capacity(3) && !wakes());
 
     while sender.try_send(|_| ()).is_ok() {}
     assert!(wakes() && !wakes());
-    assert!(!sender.has_room(3) && wakes());
+    assert!(!sender.has_capacity(3) && wakes());
     sender.release_slots();
     assert!(wakes(), "the slots can be released now");
 }
@@ -143,15 +143,15 @@ fn a_silent_send_leaves_the_reader_asleep() {
 }
 
 #[test]
-fn a_writer_without_room_is_woken_when_slots_are_released() {
+fn a_writer_without_capacity_is_woken_when_slots_are_released() {
     let (writing, notified) = counting_sleeper();
     let (mut sender, mut receiver) = ring("wake", 4, || 0, Waker::none());
     receiver.wake_on_request(writing.waker());
     while sender.try_send(|_| ()).is_ok() {}
-    assert_eq!(sender.room(), 0);
+    assert_eq!(sender.free_capacity(), 0);
     let nothing_released = Cell::new(false);
     writing.sleep(
-        || sender.has_room(1),
+        || sender.has_capacity(1),
         || {
             receiver.drain_while(4, |_| Take::Stop);
             nothing_released.set(notified.load(Ordering::Relaxed) == 0);
@@ -163,7 +163,7 @@ fn a_writer_without_room_is_woken_when_slots_are_released() {
         "a batch that releases no slot does not notify"
     );
     assert_eq!(notified.load(Ordering::Relaxed), 1);
-    assert_eq!(sender.room(), 3);
+    assert_eq!(sender.free_capacity(), 3);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Gathers the commands of one turn of an event loop, so that few calls propose them all.
 //!
 //! Invariant: commands go to the node in the order in which they were added. Those for which it has
-//! no room stay here.
+//! no capacity stay here.
 
 use ringraft::Node;
 use ringraft::error::{ProposeError, ReadError, RequestError};
@@ -38,7 +38,7 @@ impl Outbox {
     }
 
     /// Whether another command may be added. A full outbox proposes its commands first.
-    pub fn make_room(&mut self, node: &Node, queue: QueueId) -> bool {
+    pub fn reclaim_capacity(&mut self, node: &Node, queue: QueueId) -> bool {
         if self.is_full() {
             // The next `submit` gets the same error, and reports it.
             let _ = self.propose(node, queue);
@@ -117,7 +117,7 @@ impl Outbox {
 }
 
 /// Whether a request that has failed in this way had no effect, and may succeed if the same node
-/// gets it again: after an election, or when the leader has room.
+/// gets it again: after an election, or when the leader has capacity.
 pub fn may_resubmit(error: &RequestError) -> bool {
     matches!(
         error,
@@ -177,7 +177,7 @@ mod tests {
         let command = |tag| vec![tag as u8; if tag == 100 { 1001 } else { tag as usize }];
 
         let (mut outbox, mut count) = (Outbox::new(150, 64 << 10), 0);
-        while outbox.make_room(&node, queue.id()) {
+        while outbox.reclaim_capacity(&node, queue.id()) {
             outbox.push(count, |out| out.extend(command(count)));
             count += 1;
         }

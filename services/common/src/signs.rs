@@ -39,7 +39,8 @@ const REPORT: u8 = 0xF0;
 const ANSWER: u8 = 0xF1;
 /// A message has 16 KiB of keys at most.
 const MAX_KEYS: usize = 2048;
-/// A poll sends no further message after these bytes, so that heartbeats find room in their lane.
+/// A poll sends no further message after these bytes, so that heartbeats find free capacity in
+/// their lane.
 const MAX_POLL_BYTES: usize = 96 << 10;
 /// With so many messages in flight, signs of life gather for a later report.
 const MAX_IN_FLIGHT: usize = 64;

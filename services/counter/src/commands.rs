@@ -204,7 +204,7 @@ fn handle_transaction(
         ("watch", None) => {
             if !client
                 .watches
-                .has_room(args, context.limits.max_entry_bytes / 2)
+                .has_capacity(args, context.limits.max_entry_bytes / 2)
             {
                 return Err(format!(
                     "ERR the watched keys exceed {} bytes, counting {WATCHED_BYTES} extra bytes for each",
@@ -295,11 +295,11 @@ fn queue(
             args: args.iter().map(|arg| Box::from(*arg)).collect(),
         }),
     };
-    let has_room = match local {
+    let has_capacity = match local {
         Some(local) => transaction.push_local(local, context.limits.max_entry_bytes),
         None => transaction.push(encoded, context.limits.max_entry_bytes),
     };
-    if !has_room {
+    if !has_capacity {
         return Err(format!(
             "ERR the transaction exceeds the limit of {} bytes; send fewer commands at a time",
             context.limits.max_entry_bytes

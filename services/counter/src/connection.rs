@@ -159,7 +159,7 @@ impl Connection {
     }
 
     /// Whether another request may start.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.pending.len() < MAX_PENDING
             && self.refused == 0
             && !self.closing
@@ -563,11 +563,14 @@ mod tests {
         }
         connection.reply(|out| out.extend_from_slice(b"+PONG\r\n"));
         let large = connection.memory();
-        assert!(large > 3_000_000 && connection.has_room(), "{large}");
+        assert!(large > 3_000_000 && connection.has_capacity(), "{large}");
         for _ in 0..100 {
             connection.submitted(false, false, &request[..30_000]);
         }
-        assert!(!connection.has_room(), "6 MB of commands are outstanding");
+        assert!(
+            !connection.has_capacity(),
+            "6 MB of commands are outstanding"
+        );
 
         connection.parser.next();
         connection.socket.input.clear();
@@ -576,7 +579,7 @@ mod tests {
                 connection.complete(number, |out| out.extend_from_slice(b":1\r\n"));
             }
         }
-        assert!(connection.is_idle() && connection.has_room());
+        assert!(connection.is_idle() && connection.has_capacity());
         assert!(connection.socket.write().expect("sent"));
         connection.shrink();
         let end = connection.memory();
@@ -635,7 +638,7 @@ mod tests {
         let (mut connection, _client) = pair();
         connection.submitted(false, false, b"command");
         let mut count = 0;
-        while connection.has_room() {
+        while connection.has_capacity() {
             connection.reply(|out| out.extend_from_slice(&[0; 500_000]));
             count += 1;
         }

@@ -346,7 +346,7 @@ impl<'a> Command<'a, Keys<'a>> {
         (single.into_iter().flatten()).chain(list.iter().step_by(step))
     }
 
-    /// Whether the keys take more room after the command, if one that it names is missing.
+    /// Whether the keys take more space after the command, if one that it names is missing.
     pub fn may_grow(&self) -> bool {
         match *self {
             Self::Set { .. } | Self::Add { .. } | Self::GetSet { .. } | Self::SetMany { .. } => {

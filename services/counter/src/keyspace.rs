@@ -16,9 +16,9 @@ use crate::store::{self, Store, Ties};
 /// The removal of a key takes about as long as hashing this many further bytes of its name.
 const REMOVAL_BYTES: usize = 64;
 /// The memory of a key with a lifetime, beside its name: the head of its record, its share of the
-/// table and the heap, and room to grow. A key without a lifetime counts the same, so that `EXPIRE`
-/// never needs room. Replies depend on this number: another one needs a new version of the
-/// commands.
+/// table and the heap, and a margin for growth. A key without a lifetime counts the same, so that
+/// `EXPIRE` never needs space. Replies depend on this number: another one needs a new version of
+/// the commands.
 const KEY_BYTES: u64 = 64;
 const READ_BYTES: usize = 64 << 10;
 

@@ -19,7 +19,7 @@ pub const MIN_MEMBERS: usize = 5;
 const LEAST_OPEN_FILES: u64 = 48;
 
 /// The memory that a server needs at its peak, in sizes of its keys. A snapshot copies the shards
-/// and sorts the keys, shards hold some garbage, and the buffers of the clients need room too.
+/// and sorts the keys, shards hold some garbage, and the buffers of the clients need memory too.
 pub const STATE_COPIES: u64 = 3;
 /// The buffers of one client with the longest request and its reply fit into this.
 pub const MIN_CLIENT_MEMORY: u64 = 4 << 20;

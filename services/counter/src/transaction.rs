@@ -145,7 +145,7 @@ impl Watches {
     }
 
     /// Whether these keys fit as well. If not, the watch has failed.
-    pub fn has_room(&mut self, keys: &[&[u8]], max_bytes: usize) -> bool {
+    pub fn has_capacity(&mut self, keys: &[&[u8]], max_bytes: usize) -> bool {
         let more: usize = keys.iter().map(|key| key.len() + WATCHED_BYTES).sum();
         self.failed |= self.bytes + more > max_bytes;
         self.bytes + more <= max_bytes
@@ -385,8 +385,8 @@ mod tests {
         assert!(watches.failed, "a WATCH without a reply");
 
         let mut watches = watching();
-        assert!(watches.has_room(&[b"c"], 1000));
-        assert!(!watches.has_room(&[&[b'c'; 1000]], 1000));
+        assert!(watches.has_capacity(&[b"c"], 1000));
+        assert!(!watches.has_capacity(&[&[b'c'; 1000]], 1000));
         assert!(watches.failed, "too many keys");
     }
 

@@ -89,7 +89,8 @@ enum Command {
     Import(ImportOptions),
 }
 
-/// mimalloc reserves 1 GiB at a time, which under `ulimit -v` may leave no room for the mapped log.
+/// mimalloc reserves 1 GiB at a time, which under `ulimit -v` may leave no space for the mapped
+/// log.
 #[cfg(target_os = "linux")]
 extern "C" fn limit_reservations() {
     if let Some(bytes) = common::capacity::scarce_address_space() {

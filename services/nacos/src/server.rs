@@ -576,7 +576,7 @@ async fn accept_grpc(
     }
 }
 
-/// Waits for the next connection for which there is room.
+/// Waits for the next connection for which there is free capacity.
 async fn admit(
     listener: &TcpListener,
     connections: &Arc<Semaphore>,
@@ -601,7 +601,7 @@ async fn admit(
                 );
             }
             (Err(error), _) => {
-                // Usually too many open files: those that close make room.
+                // Usually too many open files: those that close free up capacity.
                 if let Some(suppressed) = clients::due("accept") {
                     tracing::warn!(suppressed, "no connection accepted: {error}");
                 }

@@ -1,9 +1,9 @@
 //! The fuzz target: passes arbitrary bytes to one state machine as requests, and to each other
 //! input of a server.
 //!
-//! Checked: none panics; every answer is made of complete packets and fits its room; a query that
-//! waits for room sets no watch; a change gets the next zxid; the tree stays consistent, and its
-//! snapshot is read as the same state.
+//! Checked: none panics; every answer is made of complete packets and fits its capacity; a query
+//! that waits for capacity sets no watch; a change gets the next zxid; the tree stays consistent,
+//! and its snapshot is read as the same state.
 //!
 //! `fuzz/run zookeeper` makes the inputs, and a test replays those of `fuzz/corpus/zookeeper`.
 
@@ -20,7 +20,7 @@ use crate::protocol::jute::{Input, frame};
 use crate::protocol::records::{Edition, Ids, OwnedIds, op};
 use crate::protocol::update::Update;
 use crate::store::acl;
-use crate::store::answer::Room;
+use crate::store::answer::AnswerCapacity;
 use crate::store::command::{Command, Policy, Reply, Request};
 use crate::store::cost::Cost;
 use crate::store::machine::{EntryInfo, Machine};
@@ -69,23 +69,25 @@ impl Client {
                 operation,
                 body,
             };
-            // The room is so small that short inputs exceed it, and alternates between waiting and
-            // an error.
-            let room = Room {
+            // The capacity is so small that short inputs exceed it, and alternates between waiting
+            // and an error.
+            let capacity = AnswerCapacity {
                 bytes: 200,
                 is_limit: body.len().is_multiple_of(2),
             };
-            query_batch::begin(&mut encoded, room);
+            query_batch::begin(&mut encoded, capacity);
             frame(&mut encoded, |out| frame(out, |out| query.write(out)));
             let watches = || self.shared.figures().watches.load(Ordering::Relaxed);
             let before = watches();
             self.machine.query(&encoded, &mut reply);
             return match Outcome::read(&mut Input(&reply)) {
-                Some(Outcome::Answered(packets)) if packets.len() <= room.bytes => {
+                Some(Outcome::Answered(packets)) if packets.len() <= capacity.bytes => {
                     check_packets(packets)
                 }
-                Some(Outcome::End(End::NoRoom)) if !room.is_limit => assert!(watches() <= before),
-                Some(Outcome::End(End::WatchRefused)) if room.is_limit => {
+                Some(Outcome::End(End::NoCapacity)) if !capacity.is_limit => {
+                    assert!(watches() <= before)
+                }
+                Some(Outcome::End(End::WatchRefused)) if capacity.is_limit => {
                     assert!(watches() <= before)
                 }
                 other => panic!("{other:?}"),

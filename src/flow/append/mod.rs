@@ -39,7 +39,7 @@ const SETTLE_AFTER_US: u64 = 50_000;
 /// interval while the log ends with entries that are not known as committed.
 const SAVE_COMMIT_US: u64 = 250_000;
 
-/// After so many bytes the stage checks whether the next segment has found room.
+/// After so many bytes the stage checks whether the next segment has found free space.
 const CHECK_SPACE_BYTES: usize = 64 << 10;
 /// The owner of the space hears of the log's growth so many times in each segment, or in each
 /// interval between snapshots if the interval is shorter.
@@ -319,7 +319,7 @@ impl<D: Dir> Append<D> {
     }
 
     /// Reports the growth of the log. Reports a full disk once for each attempt, while the segment
-    /// in use still has room.
+    /// in use still has space.
     #[cold]
     fn check_space(&mut self) {
         self.unreported_checks += (self.unchecked_bytes / CHECK_SPACE_BYTES) as u32;

@@ -81,7 +81,7 @@ impl ApplyBudget {
             0 => us,
             before => (3 * before + us) / 4,
         };
-        // The copy is part of the call, so the call needs room for the copy and for the commands.
+        // The copy is part of the call, so the call needs time for the copy and for the commands.
         let fixed_us = self.commit_us + 2 * self.copy_us.unwrap_or(0);
         self.target_us = (COMMITS_PER_CALL * fixed_us).clamp(CALL_US, self.max_target_us);
     }

@@ -17,7 +17,7 @@ use crate::flow::links::shared::Shared;
 
 /// The pause after a failed write. Well below the time after which a node counts as stalled.
 const RETRY_US: u64 = 50_000;
-/// After so many failures, five seconds, a full disk is not expected to get room by itself.
+/// After so many failures, five seconds, a full disk is not expected to get free space by itself.
 const FAILURES_UNTIL_COMPACTION: u64 = 100;
 
 pub(super) struct Notes {

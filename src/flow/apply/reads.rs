@@ -37,8 +37,8 @@ impl Reads {
         }
     }
 
-    /// Removes reads that were answered elsewhere, if there is no room for a further read.
-    pub(super) fn make_room(&mut self, table: &Table) {
+    /// Removes reads that were answered elsewhere, if there is no capacity for a further read.
+    pub(super) fn reclaim_capacity(&mut self, table: &Table) {
         if self.waiting.is_full() {
             self.waiting.forget_answered(table);
         }

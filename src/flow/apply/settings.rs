@@ -246,7 +246,7 @@ impl Change {
         false
     }
 
-    /// `None`: there is no room.
+    /// `None`: there is no capacity.
     fn send(&self, requests: &Requests, command: &[u8], now_us: u64) -> Option<Pending> {
         let caller = Caller {
             sink: WAITING_CALLER,

@@ -130,7 +130,7 @@ impl Engine {
             lags.note_wait(self.core.wait_us(COUNTED_CALLS * call_us));
         }
         if let Some((leader, delays)) = self.core.update(Core::due_report) {
-            // Without room the report is lost, and the next report replaces it.
+            // Without capacity the report is lost, and the next report replaces it.
             self.try_send_bulk(leader, BulkMessage::Delays(delays));
         }
         // Without heartbeats, the next turn may be far away.

@@ -18,7 +18,7 @@ use crate::types::NodeId;
 impl Engine {
     /// Takes a vote, a heartbeat, an acknowledgement or a change of a connection.
     pub(super) fn on_small_message(&mut self, now_us: u64, slot: &InSmall) -> Take {
-        if !self.senders.has_room() || self.life_cycle.defers_small_ring() {
+        if !self.senders.has_capacity() || self.life_cycle.defers_small_ring() {
             return Take::Stop;
         }
         let is_traffic = matches!(
@@ -228,7 +228,7 @@ impl Engine {
     /// Takes entries of the leader, or proposals of a follower.
     pub(super) fn on_bulk_message(&mut self, now_us: u64, slot: &InBulk) -> Take {
         // Forwarded proposals wait like this node's own. A later leader's heartbeat ends the wait.
-        if !self.senders.has_bulk_room() || self.defers_proposals() {
+        if !self.senders.has_bulk_capacity() || self.defers_proposals() {
             return Take::Stop;
         }
         if self.life_cycle.departure().is_some() {
@@ -241,7 +241,7 @@ impl Engine {
             InBulkMessage::Append(append) => self.step_with_records(now_us, &append, slot),
             InBulkMessage::Forward { term, proposer } => {
                 // At the limit of uncommitted entries, proposals are refused. Waiting here would
-                // leave their callers without an answer, and later messages without room.
+                // leave their callers without an answer, and later messages without capacity.
                 let leads = self.core.term() == term && self.core.takes_forwarded();
                 if leads && self.admits_forwarded(slot.from, &slot.body) {
                     self.append_forwarded(now_us, proposer, &slot.body);
@@ -260,7 +260,7 @@ impl Engine {
 
     /// Takes an outcome of the transfer stage.
     pub(super) fn on_transfer_event(&mut self, now_us: u64, event: &TransferEvent) -> Take {
-        if !self.senders.has_room() {
+        if !self.senders.has_capacity() {
             return Take::Stop;
         }
         self.agenda.flag();

@@ -131,7 +131,7 @@ impl Engine {
 
     pub(super) fn can_review_life_cycle(&mut self) -> bool {
         (self.life_cycle.is_review_due() || self.life_cycle.can_leave())
-            && self.senders.has_bulk_room()
+            && self.senders.has_bulk_capacity()
     }
 
     /// Carries out the controller's next action. A node that has left its group reviews its new

@@ -240,7 +240,7 @@ impl Engine {
 
     /// Finishes or takes back a change of the voters, when either is due.
     pub(super) fn continue_change(&mut self, now_us: u64) -> usize {
-        if !self.senders.has_bulk_room() {
+        if !self.senders.has_bulk_capacity() {
             return 0;
         }
         let Some(next) = self.core.due_membership() else {

@@ -11,7 +11,7 @@
 //! timeout. Forwarded commands cannot wait here. A forwarded command gets `Busy` if the backlog is
 //! also old, and if its node has had as many bytes as the other nodes have got within the limit.
 //! Otherwise the leader, or the follower whose commands happen to arrive after each commit, would
-//! take all the room.
+//! take all the capacity.
 //!
 //! Many callers repeat a refused command at once, which must not add load. So a follower whose
 //! leader has refused commands forwards none for a short pause, and answers `Busy` at the end of
@@ -133,7 +133,7 @@ impl Overload {
     }
 
     /// The bytes that the backlog may grow by; `None` beyond the limit.
-    pub(super) fn room(&self, backlog_bytes: u64) -> Option<u64> {
+    pub(super) fn free_bytes(&self, backlog_bytes: u64) -> Option<u64> {
         self.max_bytes.checked_sub(backlog_bytes)
     }
 
@@ -284,7 +284,7 @@ mod tests {
         ] {
             assert_eq!(
                 (
-                    overload.room(backlog).is_none(),
+                    overload.free_bytes(backlog).is_none(),
                     !overload.admits_forwarded(NodeId(2), backlog, 1)
                 ),
                 (defers, refuses),

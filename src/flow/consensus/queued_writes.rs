@@ -20,7 +20,7 @@ impl QueuedWrites {
         self.0.push_back((seq, operation));
     }
 
-    /// Sends the writes until `try_send` returns false for lack of room.
+    /// Sends the writes until `try_send` returns false for lack of capacity.
     pub(super) fn send(&mut self, mut try_send: impl FnMut(u64, LogOperation) -> bool) {
         while let Some(&(seq, operation)) = self.0.front() {
             if !try_send(seq, operation) {
@@ -40,21 +40,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_leave_in_their_order_as_room_appears() {
+    fn they_leave_in_their_order_as_capacity_appears() {
         let mut queued = QueuedWrites::default();
         for seq in 1..=4 {
             queued.push(seq, LogOperation::Truncate { after: seq });
         }
         let mut sent = Vec::new();
-        for room in [0, 1, 2, 5] {
-            let mut left = room;
+        for capacity in [0, 1, 2, 5] {
+            let mut left = capacity;
             queued.send(|seq, _| {
-                let has_room = left > 0;
-                if has_room {
+                let has_capacity = left > 0;
+                if has_capacity {
                     left -= 1;
                     sent.push(seq);
                 }
-                has_room
+                has_capacity
             });
             assert_eq!(queued.len(), 4 - sent.len());
         }

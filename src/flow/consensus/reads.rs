@@ -92,7 +92,7 @@ impl Engine {
     }
 
     pub(super) fn can_ask_for_commit_index(&mut self) -> bool {
-        self.needs_commit_index() && self.senders.has_room()
+        self.needs_commit_index() && self.senders.has_capacity()
     }
 
     /// Requests a confirmation without a read. Even if nobody reads or writes, a node then notices
@@ -118,7 +118,7 @@ impl Engine {
     /// Takes reads. The reads that need a confirmation share a single confirmation, and the other
     /// reads go on at once.
     pub(super) fn on_reads(&mut self, now_us: u64, ring: &mut Receiver<ReadRequest>) -> usize {
-        if !self.senders.has_room() || ring.is_empty() && !self.can_repeat_reads() {
+        if !self.senders.has_capacity() || ring.is_empty() && !self.can_repeat_reads() {
             return 0;
         }
         let waited = self.reads.unconfirmed.len();

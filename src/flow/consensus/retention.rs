@@ -133,7 +133,7 @@ impl Engine {
     }
 
     pub(super) fn compact(&mut self, now_us: u64) -> usize {
-        if !self.senders.has_room_to_compact() {
+        if !self.senders.has_capacity_to_compact() {
             self.retention.due_us = now_us + REVIEW_US;
             return 0;
         }

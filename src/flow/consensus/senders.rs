@@ -4,7 +4,7 @@
 //! backlog of entries stops at a reserve, which is more than a heartbeat, a vote, an
 //! acknowledgement or a read needs. No ring has fewer slots than twice its reserve.
 //!
-//! Invariant: a write with entries, and an order to the network stage, always find room.
+//! Invariant: a write with entries, and an order to the network stage, always find free capacity.
 //! `send_write` and `send_bulk` assert this invariant.
 
 use std::sync::atomic::{Ordering, fence};
@@ -21,17 +21,17 @@ use crate::raft::Message;
 use crate::types::NodeId;
 
 /// The slots of a send ring for the messages of one input: a few for each peer.
-pub(crate) const SEND_ROOM: usize = 64;
+pub(crate) const SEND_SLOTS: usize = 64;
 /// The slots of ring 5 for the orders of one input. Unlike a message, an order cannot be lost.
-const ORDER_ROOM: usize = 2;
+const ORDER_SLOTS: usize = 2;
 /// The slots of ring 5 that no message takes.
-const ORDER_RESERVE: usize = 2 * ORDER_ROOM;
+const ORDER_RESERVE: usize = 2 * ORDER_SLOTS;
 /// The slots of the entry ring for the writes of one input.
-const ENTRY_ROOM: usize = 4;
+const ENTRY_SLOTS: usize = 4;
 /// The free slots of the entry ring that entries and compactions need.
-pub(crate) const BULK_ENTRY_ROOM: usize = 2 * ENTRY_ROOM;
+pub(crate) const BULK_ENTRY_SLOTS: usize = 2 * ENTRY_SLOTS;
 /// The slots of ring 8 that reads leave to changes of leadership.
-const LEADERSHIP_ROOM: usize = 8;
+const LEADERSHIP_SLOTS: usize = 8;
 
 /// The rings that the stage writes.
 pub(crate) struct Outputs {
@@ -61,34 +61,34 @@ impl Senders {
     }
 
     /// Whether an input without entries may be taken.
-    pub(super) fn has_room(&mut self) -> bool {
+    pub(super) fn has_capacity(&mut self) -> bool {
         self.queued.is_empty()
-            && self.rings.entry.has_room(ENTRY_ROOM)
-            && self.rings.send_small.has_room(SEND_ROOM)
-            && self.rings.send_bulk.has_room(ORDER_ROOM)
+            && self.rings.entry.has_capacity(ENTRY_SLOTS)
+            && self.rings.send_small.has_capacity(SEND_SLOTS)
+            && self.rings.send_bulk.has_capacity(ORDER_SLOTS)
     }
 
-    pub(super) fn has_room_to_compact(&mut self) -> bool {
-        self.has_room() && self.rings.entry.has_room(BULK_ENTRY_ROOM)
+    pub(super) fn has_capacity_to_compact(&mut self) -> bool {
+        self.has_capacity() && self.rings.entry.has_capacity(BULK_ENTRY_SLOTS)
     }
 
-    pub(super) fn has_room_to_replicate(&mut self) -> bool {
-        self.rings.send_bulk.has_room(SEND_ROOM)
+    pub(super) fn has_capacity_to_replicate(&mut self) -> bool {
+        self.rings.send_bulk.has_capacity(SEND_SLOTS)
     }
 
     /// Whether an input that brings entries may be taken.
-    pub(super) fn has_bulk_room(&mut self) -> bool {
-        self.has_room_to_compact() && self.has_room_to_replicate()
+    pub(super) fn has_bulk_capacity(&mut self) -> bool {
+        self.has_capacity_to_compact() && self.has_capacity_to_replicate()
     }
 
-    pub(super) fn has_room_to_transfer(&mut self) -> bool {
-        self.rings.snapshot_request.has_room(1)
+    pub(super) fn has_capacity_to_transfer(&mut self) -> bool {
+        self.rings.snapshot_request.has_capacity(1)
     }
 }
 
 /// Writes to the log.
 impl Senders {
-    /// Sends a write to the append stage. The caller knows that there is room.
+    /// Sends a write to the append stage. The caller knows that there is free capacity.
     pub(super) fn send_write(
         &mut self,
         seq: u64,
@@ -117,7 +117,7 @@ impl Senders {
     }
 
     pub(super) fn can_send_queued_writes(&mut self) -> bool {
-        !self.queued.is_empty() && self.rings.entry.has_room(1)
+        !self.queued.is_empty() && self.rings.entry.has_capacity(1)
     }
 
     pub(super) fn send_queued_writes(&mut self) -> usize {
@@ -147,7 +147,7 @@ impl Senders {
 
 /// Messages to the peers, and to the other stages.
 impl Senders {
-    /// Sends on the small lane. Without room the message is lost.
+    /// Sends on the small lane. Without capacity the message is lost.
     pub(super) fn try_send_small(&mut self, to: NodeId, message: Message) {
         let _ = self.rings.send_small.try_send(|slot| {
             slot.to = to;
@@ -155,7 +155,7 @@ impl Senders {
         });
     }
 
-    /// Sends anything but an append on the bulk lane. The caller knows that there is room.
+    /// Sends anything but an append on the bulk lane. The caller knows that there is free capacity.
     pub(super) fn send_bulk(
         &mut self,
         to: NodeId,
@@ -166,9 +166,9 @@ impl Senders {
         self.rings.send_bulk.wake_reader();
     }
 
-    /// Sends a message without a payload on the bulk lane. Without room the message is lost.
+    /// Sends a message without a payload on the bulk lane. Without capacity the message is lost.
     pub(super) fn try_send_bulk(&mut self, to: NodeId, message: BulkMessage, log: &LogSizes) {
-        if !self.rings.send_bulk.has_room(ORDER_RESERVE + 1) {
+        if !self.rings.send_bulk.has_capacity(ORDER_RESERVE + 1) {
             return;
         }
         let last = match message {
@@ -196,9 +196,9 @@ impl Senders {
         fence(Ordering::SeqCst);
     }
 
-    /// Sends a read to the apply stage. Returns whether there was room.
+    /// Sends a read to the apply stage. Returns whether there was capacity.
     pub(super) fn try_send_read(&mut self, event: ApplyEvent) -> bool {
-        self.rings.apply.has_room(LEADERSHIP_ROOM + 1) && self.try_send_to_apply(event)
+        self.rings.apply.has_capacity(LEADERSHIP_SLOTS + 1) && self.try_send_to_apply(event)
     }
 
     pub(super) fn try_send_to_apply(&mut self, event: ApplyEvent) -> bool {
@@ -236,7 +236,7 @@ impl Senders {
         self.can_trim_entry() || self.can_trim_bulk()
     }
 
-    /// Shrinks buffers by sending slots without contents, as far as there is room to spare.
+    /// Shrinks buffers by sending slots without contents, as far as there is capacity to spare.
     pub(super) fn trim(&mut self) -> usize {
         let mut sent = 0;
         while self.can_trim_entry() {
@@ -251,11 +251,11 @@ impl Senders {
     }
 
     fn can_trim_entry(&mut self) -> bool {
-        self.trim_entry.is_trimming() && is_spare(&mut self.rings.entry, BULK_ENTRY_ROOM)
+        self.trim_entry.is_trimming() && is_spare(&mut self.rings.entry, BULK_ENTRY_SLOTS)
     }
 
     fn can_trim_bulk(&mut self) -> bool {
-        self.trim_bulk.is_trimming() && is_spare(&mut self.rings.send_bulk, SEND_ROOM)
+        self.trim_bulk.is_trimming() && is_spare(&mut self.rings.send_bulk, SEND_SLOTS)
     }
 
     pub(super) fn release_memory(&mut self) {
@@ -268,7 +268,7 @@ impl Senders {
     }
 }
 
-/// Whether a ring can take a slot without contents, and then keeps `room` without growing.
-fn is_spare<T: Send + Sync + 'static>(ring: &mut Sender<T>, room: usize) -> bool {
-    ring.has_free_slot() && ring.has_room(room + 1)
+/// Whether a ring can take a slot without contents, and then keeps `needed_slots` without growing.
+fn is_spare<T: Send + Sync + 'static>(ring: &mut Sender<T>, needed_slots: usize) -> bool {
+    ring.has_free_slot() && ring.has_capacity(needed_slots + 1)
 }

@@ -19,7 +19,7 @@ impl Consensus {
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
         let mut work = self.run_timers(now_us);
         work += self.engine.run_early_duties(now_us);
-        if self.engine.senders.has_room() {
+        if self.engine.senders.has_capacity() {
             // Replicate and append: a quorum of disks commits entries, for the apply stage.
             work += self.take_small_messages(now_us);
             let reads = self.take_reads(now_us);
@@ -42,7 +42,7 @@ impl Consensus {
     pub(crate) fn has_work(&mut self) -> bool {
         self.can_end_pacing_wait()
             || self.engine.has_work_for_duties()
-            || self.engine.senders.has_room() && self.has_input()
+            || self.engine.senders.has_capacity() && self.has_input()
     }
 
     /// Each of these conditions stands beside its step.
@@ -52,7 +52,7 @@ impl Consensus {
             || self.has_durable_writes()
             || self.has_transfer_events()
             || self.has_batch_to_admit()
-            || self.engine.senders.has_bulk_room()
+            || self.engine.senders.has_bulk_capacity()
                 && (self.has_bulk_messages() || self.has_proposals())
     }
 
@@ -120,7 +120,7 @@ impl Consensus {
     fn take_durable_writes(&mut self, now_us: u64) -> usize {
         let engine = &mut self.engine;
         let durable = engine.shared.watermarks.durable_write.get();
-        if durable == engine.durable_write || !engine.senders.has_room() {
+        if durable == engine.durable_write || !engine.senders.has_capacity() {
             return 0;
         }
         engine.durable_write = durable;

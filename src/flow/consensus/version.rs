@@ -60,7 +60,7 @@ impl Engine {
             && self.keeps_leading()
             && !self.life_cycle.flags().is_tentative
             && !self.defers_proposals()
-            && self.senders.has_bulk_room()
+            && self.senders.has_bulk_capacity()
     }
 
     #[cold]

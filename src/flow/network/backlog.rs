@@ -1,4 +1,4 @@
-//! The backlog: received messages that wait for room in rings 6 and 7.
+//! The backlog: received messages that wait for capacity in rings 6 and 7.
 //!
 //! All groups share the connections of their host, so a group that takes no input must not keep a
 //! connection from being read. Its messages wait here, in order, up to a limit. What a correct
@@ -107,7 +107,7 @@ impl Backlog {
     }
 
     /// Whether a bulk message with a payload of this length can be passed on, now or later.
-    pub(super) fn has_room(&mut self, len: usize) -> bool {
+    pub(super) fn has_capacity(&mut self, len: usize) -> bool {
         if self.waiting_bulk.is_empty() {
             true
         } else {
@@ -117,10 +117,10 @@ impl Backlog {
 
     /// Whether `count` bulk messages would go into the ring at once.
     pub(super) fn has_free_slots(&mut self, count: usize) -> bool {
-        self.waiting_bulk.is_empty() && self.bulk.has_room(count)
+        self.waiting_bulk.is_empty() && self.bulk.has_capacity(count)
     }
 
-    /// Passes a bulk message on, now or later; there is room for it. `records` describes the
+    /// Passes a bulk message on, now or later; there is capacity for it. `records` describes the
     /// entries of an append.
     pub(super) fn bulk(
         &mut self,
@@ -147,7 +147,7 @@ impl Backlog {
         self.waiting_bulk.push_back(slot);
     }
 
-    /// Gives back the slots of the rings, and room for messages that wait.
+    /// Gives back the slots of the rings, and the spare memory for messages that wait.
     pub(super) fn release_memory(&mut self) {
         self.small.release_slots();
         self.bulk.release_slots();
@@ -155,18 +155,18 @@ impl Backlog {
         self.waiting_bulk.release_memory();
     }
 
-    /// Moves waiting messages to the rings as far as there is room. Returns how many.
+    /// Moves waiting messages to the rings as far as there is free capacity. Returns how many.
     pub(super) fn advance(&mut self) -> usize {
         let before = self.waiting_small.len() + self.waiting_bulk.len();
         if before == 0 {
             return 0;
         }
-        while !self.waiting_small.is_empty() && self.small.has_room(1) {
+        while !self.waiting_small.is_empty() && self.small.has_capacity(1) {
             let next = self.waiting_small.pop_front().expect("one waits");
             let sent = self.small.try_send(|slot| *slot = next);
             assert!(sent.is_ok(), "room was checked before");
         }
-        while !self.waiting_bulk.is_empty() && self.bulk.has_room(1) {
+        while !self.waiting_bulk.is_empty() && self.bulk.has_capacity(1) {
             let next = self.waiting_bulk.pop_front().expect("one waits");
             self.bytes -= next.body.len() + MESSAGE_BYTES;
             let sent = self.bulk.try_send(|slot| *slot = next);
@@ -180,10 +180,10 @@ impl Backlog {
         self.waiting_small.is_empty() && self.waiting_bulk.is_empty()
     }
 
-    /// Whether a waiting message has room now.
+    /// Whether a waiting message fits now.
     pub(super) fn can_advance(&mut self) -> bool {
-        !self.waiting_small.is_empty() && self.small.has_room(1)
-            || !self.waiting_bulk.is_empty() && self.bulk.has_room(1)
+        !self.waiting_small.is_empty() && self.small.has_capacity(1)
+            || !self.waiting_bulk.is_empty() && self.bulk.has_capacity(1)
     }
 
     /// Bytes of bulk messages that wait, for the simulator's checks.
@@ -204,8 +204,8 @@ impl Backlog {
         let count = self.trim.tick(now_us, self.bulk.slots());
         for _ in 0..count {
             // One slot stays free for the next message.
-            let has_room = self.bulk.has_free_slot() && self.bulk.has_room(2);
-            if !self.waiting_bulk.is_empty() || !has_room {
+            let has_capacity = self.bulk.has_free_slot() && self.bulk.has_capacity(2);
+            if !self.waiting_bulk.is_empty() || !has_capacity {
                 break;
             }
             self.bulk(NodeId::NONE, InBulkMessage::Nothing, &[], records);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_without_room_wait_in_order() {
+    fn messages_without_capacity_wait_in_order() {
         let (mut backlog, mut small, mut bulk) = start(10_000);
         for round in 0..5 {
             backlog.small(NodeId(2), heartbeat(round), &[]);
@@ -264,7 +264,7 @@ mod tests {
 
         for len in 0..5 {
             let body = vec![len; len.into()];
-            assert!(backlog.has_room(body.len()));
+            assert!(backlog.has_capacity(body.len()));
             let records = &mut RecordSummary::default();
             backlog.bulk(
                 NodeId(2),
@@ -283,7 +283,7 @@ mod tests {
     fn a_group_that_takes_nothing_keeps_a_bounded_backlog() {
         let (mut backlog, mut small, _bulk) = start(10_000);
         let mut sent = 0;
-        while backlog.has_room(1000) {
+        while backlog.has_capacity(1000) {
             let records = &mut RecordSummary::default();
             backlog.bulk(
                 NodeId(2),

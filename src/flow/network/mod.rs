@@ -176,8 +176,8 @@ impl Network {
         self.outbound.trim();
     }
 
-    /// Bytes of entries that wait for room in the ring to the consensus stage, for the simulator's
-    /// checks.
+    /// Bytes of entries that wait for capacity in the ring to the consensus stage, for the
+    /// simulator's checks.
     #[cfg(feature = "sim")]
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.inbound.waiting_bytes()

@@ -40,7 +40,7 @@ pub(crate) struct Multiplexer {
     presence: Presence,
     heartbeats: HostHeartbeats,
     lags: Arc<PublishedLags>,
-    /// Member statuses that wait for room in a lane, by peer and group.
+    /// Member statuses that wait for capacity in a lane, by peer and group.
     statuses: BTreeMap<NodeId, BTreeMap<u32, Vec<u8>>>,
     /// The outbox of each peer whose link has been full.
     outboxes: BTreeMap<NodeId, Outbox>,
@@ -126,13 +126,13 @@ impl Multiplexer {
             let is_next = !outbox.has_frames();
             outbox.push(frame)?;
             if is_next {
-                outbox.release(to, lanes); // The lane may have room for the first pieces.
+                outbox.release(to, lanes); // The lane may have capacity for the first pieces.
             }
             Ok(())
         }
     }
 
-    /// Moves waiting frames to the lanes that have room. Returns how many.
+    /// Moves waiting frames to the lanes that have capacity. Returns how many.
     #[inline]
     pub(crate) fn release(&mut self, lanes: &mut impl Lanes) -> usize {
         if self.outboxes.is_empty() {
@@ -359,8 +359,8 @@ impl Multiplexer {
 
     /// Sends the queued member statuses, and tells the peers which groups were opened, closed or
     /// refused. `send` gets the peer, the group, the kind and the head of a frame for the small
-    /// lane, and returns whether the lane had room; if not, the frame is offered again at the next
-    /// call.
+    /// lane, and returns whether the lane had capacity; if not, the frame is offered again at the
+    /// next call.
     pub(crate) fn announce(&mut self, mut send: impl FnMut(NodeId, u32, u8, &[u8]) -> bool) {
         if !self.statuses.is_empty() {
             self.statuses.retain(|&peer, statuses| {
@@ -407,7 +407,7 @@ impl Multiplexer {
                     asks_for_pieces,
                     ..heartbeat
                 });
-                // Without room, the peer does not even take small messages.
+                // Without capacity, the peer does not even take small messages.
                 let _ = lanes.push(Outgoing {
                     to,
                     group: 0,
@@ -518,7 +518,7 @@ mod tests {
 
     /// A leader that misses the member status of a new directory never gives it a voter record.
     #[test]
-    fn the_latest_member_status_waits_for_room_in_its_lane() {
+    fn the_latest_member_status_waits_for_capacity_in_its_lane() {
         let (mut multiplexer, mut sent) = (Multiplexer::new(NodeId(1), 0), Vec::new());
         for head in [b"old", b"new"] {
             multiplexer.queue_member_status(NodeId(2), 7, head);

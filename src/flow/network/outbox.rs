@@ -5,10 +5,10 @@
 //! would end first if all queues sent at once. So a group with little to send waits neither for the
 //! windows of the other groups nor for a chunk of each group.
 //!
-//! No entry and no chunk is dropped for want of room, since a dropped frame would have to be sent
-//! again. Entries stay in the mapped log, within the window of their group. Chunks are within the
-//! window that the transfers to the peer share (`util/shared_window.rs`). Forwarded proposals have
-//! [`MAX_COPIED_BYTES`].
+//! No entry and no chunk is dropped for want of capacity, since a dropped frame would have to be
+//! sent again. Entries stay in the mapped log, within the window of their group. Chunks are within
+//! the window that the transfers to the peer share (`util/shared_window.rs`). Forwarded proposals
+//! have [`MAX_COPIED_BYTES`].
 //!
 //! Invariant: the frames of a group leave in their order. The simulator's check "commands keep
 //! their order" covers forwarded proposals.
@@ -171,7 +171,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Moves frames to the lane while the lane has room. Returns the number of frames moved.
+    /// Moves frames to the lane while the lane has capacity. Returns the number of frames moved.
     pub(super) fn release(&mut self, to: NodeId, lanes: &mut impl Lanes) -> usize {
         let mut count = 0;
         while lanes.bulk_bytes(to) < LANE_BYTES {
@@ -186,8 +186,8 @@ impl Outbox {
                 self.splitter.begin(group, frame.kind, frame.head, body);
                 continue;
             }
-            // The lane has room for any frame. If the connection has ended, the group is notified
-            // of the disconnect.
+            // The lane has capacity for any frame. If the connection has ended, the group is
+            // notified of the disconnect.
             let _ = lanes.push(Outgoing {
                 to,
                 group,

@@ -60,7 +60,7 @@ impl Splitter {
         });
     }
 
-    /// Moves the next piece to a lane that has room. Returns whether there was a piece to move.
+    /// Moves the next piece to a lane that has capacity. Returns whether there was a piece to move.
     pub(super) fn send_piece(&mut self, to: NodeId, lanes: &mut impl Lanes) -> bool {
         let Some(rest) = &mut self.rest else {
             return false;

@@ -312,8 +312,8 @@ impl Presence {
     }
 
     /// Sends the pending announcements, withdrawals and refusals. `send` gets the peer, the kind
-    /// and the head of a frame for the small lane, and returns whether the lane had room; if not,
-    /// the frame is offered again at the next call.
+    /// and the head of a frame for the small lane, and returns whether the lane had capacity; if
+    /// not, the frame is offered again at the next call.
     pub(crate) fn send(&mut self, mut send: impl FnMut(NodeId, u8, &[u8]) -> bool) {
         for (&id, peer) in &mut self.peers {
             peer.send(id, &self.open, &mut self.events, &mut |kind, head| {

@@ -29,7 +29,7 @@ pub(super) struct RefusedForward {
     pub(super) to: NodeId,
     pub(super) term: u64,
     pub(super) tokens: Vec<u8>,
-    /// The size limit that the proposals exceed; 0 if they were refused for lack of room.
+    /// The size limit that the proposals exceed; 0 if they were refused for lack of capacity.
     pub(super) limit: u64,
 }
 
@@ -67,7 +67,7 @@ impl Inbound {
         self.backlog.can_advance() || self.has_refused_forwards()
     }
 
-    /// Passes on the messages that have found no room so far. Returns how many.
+    /// Passes on the messages that have found no free capacity so far. Returns how many.
     pub(super) fn advance(&mut self) -> usize {
         let advanced = self.backlog.advance();
         self.is_losing &= !self.backlog.is_empty();
@@ -122,12 +122,12 @@ impl Inbound {
     /// Verifies the entries of an append, and passes them on.
     #[inline]
     pub(super) fn on_append(&mut self, peer: NodeId, mut append: Append, body: &[u8]) {
-        // A probe must not take room from waiting entries: the leader repeats a dropped probe.
+        // A probe must not take capacity from waiting entries: the leader repeats a dropped probe.
         let is_probe = append.last <= append.prev_index;
         if is_probe && !self.backlog.has_free_slots(1) {
             return;
         }
-        if !self.has_room(peer, body) {
+        if !self.has_capacity(peer, body) {
             return;
         }
         match verify(&mut append, body, &mut self.records) {
@@ -157,7 +157,7 @@ impl Inbound {
             self.refuse_forward(peer, term, &long, self.max_entry_bytes as u64);
             return self.on_forward(peer, term, proposer, &short);
         }
-        if self.backlog.has_room(body.len()) {
+        if self.backlog.has_capacity(body.len()) {
             self.count_arrival(body);
             let forward = InBulkMessage::Forward { term, proposer };
             self.backlog.bulk(peer, forward, body, &mut self.records);
@@ -166,10 +166,10 @@ impl Inbound {
         }
     }
 
-    /// Takes the leader's refusal of forwarded proposals. If there is no room, their callers get no
-    /// answer until the next term or their timeout.
+    /// Takes the leader's refusal of forwarded proposals. If there is no capacity, their callers
+    /// get no answer until the next term or their timeout.
     pub(super) fn on_refused(&mut self, peer: NodeId, limit: u64, tokens: &[u8]) {
-        if self.has_room(peer, tokens) {
+        if self.has_capacity(peer, tokens) {
             let refused = InBulkMessage::Refused { limit };
             self.backlog.bulk(peer, refused, tokens, &mut self.records);
         }
@@ -179,7 +179,7 @@ impl Inbound {
     /// earlier. If the message is lost, this node asks again.
     pub(super) fn on_paused(&mut self, peer: NodeId, message: Message) {
         debug_assert!(matches!(message, Message::Paused { .. }), "{message}");
-        if self.backlog.has_room(0) {
+        if self.backlog.has_capacity(0) {
             let paused = InBulkMessage::Paused(message);
             self.backlog.bulk(peer, paused, &[], &mut self.records);
         }
@@ -221,10 +221,10 @@ impl Inbound {
         });
     }
 
-    /// Whether the backlog has room for the message, which is dropped otherwise.
-    fn has_room(&mut self, peer: NodeId, body: &[u8]) -> bool {
-        let has_room = self.backlog.has_room(body.len());
-        if !has_room && !std::mem::replace(&mut self.is_losing, true) {
+    /// Whether the backlog has capacity for the message, which is dropped otherwise.
+    fn has_capacity(&mut self, peer: NodeId, body: &[u8]) -> bool {
+        let has_capacity = self.backlog.has_capacity(body.len());
+        if !has_capacity && !std::mem::replace(&mut self.is_losing, true) {
             let (node, group) = self.shared.ids();
             tracing::warn!(
                 node,
@@ -233,7 +233,7 @@ impl Inbound {
                 "entries dropped: the group takes none, and those that wait have reached the limit; the leader sends them again"
             );
         }
-        has_room
+        has_capacity
     }
 
     /// Logs that a frame of the peer is invalid.

@@ -204,8 +204,8 @@ impl Outbound {
         std::mem::take(&mut self.orders)
     }
 
-    /// Returns forwarded proposals that this node has no room for, or that are too long. Returns
-    /// the number of frames.
+    /// Returns forwarded proposals that this node has no capacity for, or that are too long.
+    /// Returns the number of frames.
     #[cold]
     pub(super) fn refuse(&self, link: &mut impl Link, refused: &[RefusedForward]) -> usize {
         for it in refused {

@@ -47,8 +47,8 @@ impl Network {
         sent
     }
 
-    /// Ends a turn: passes on the messages that have found no room so far, reports peers whose
-    /// incarnation is on disk now, and shrinks buffers. Returns how much was done.
+    /// Ends a turn: passes on the messages that have found no free capacity so far, reports peers
+    /// whose incarnation is on disk now, and shrinks buffers. Returns how much was done.
     pub(crate) fn finish(&mut self) -> Result<usize, Fault> {
         self.comparisons.check()?;
         let mut work = self.inbound.advance();

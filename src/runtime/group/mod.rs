@@ -155,10 +155,10 @@ impl<D: Dir> Group<D> {
             (writers.apply, cell_writers.apply),
         );
         let ((inputs, outputs), of_limits) = (ends.transfer, shared.clone());
-        let room = move || of_limits.room_for_proposals();
+        let free_capacity = move || of_limits.free_proposal_slots();
         let space = Space::new(&context, shared.clone(), writers.space, is_on_disk);
         let background = BackgroundStages {
-            limits: Limits::new(table.clone(), changes.clone(), room, config),
+            limits: Limits::new(table.clone(), changes.clone(), free_capacity, config),
             worker: BackgroundWorker::new(&context, space.clone(), repair.clone()),
             transfer: Transfer::new(
                 &context,

@@ -11,7 +11,7 @@ use ringbuf::{Gauge, Receiver, RingSet, Sender, Waker};
 use crate::config::Config;
 use crate::config::group::GroupConfig;
 use crate::flow::consensus;
-use crate::flow::consensus::senders::SEND_ROOM;
+use crate::flow::consensus::senders::SEND_SLOTS;
 use crate::flow::links::rings::{
     ApplyEvent, InBulk, InSmall, InTransfer, Ingress, LogWrite, Proposal, ReadRequest, SendBulk,
     SendSmall, SendTransfer, SnapshotRequest, TransferEvent, bit,
@@ -50,8 +50,8 @@ impl RingSizes {
     pub(crate) fn of(config: &GroupConfig) -> Self {
         let messages = config.max_inflight_messages.next_power_of_two();
         Self {
-            small: (4 * messages).clamp(2 * SEND_ROOM, 1024),
-            bulk: (2 * messages).clamp(2 * SEND_ROOM, 512),
+            small: (4 * messages).clamp(2 * SEND_SLOTS, 1024),
+            bulk: (2 * messages).clamp(2 * SEND_SLOTS, 512),
             inbound_bulk: (messages / 4).clamp(16, 64),
             is_preallocated: false,
         }
@@ -108,7 +108,7 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
 
     // Ring 3, `entry`: consensus → append, one batch per slot.
     // Full: consensus takes no proposals and no appends; heartbeats and votes go on.
-    let (entry, append) = ring_with_room(
+    let (entry, append) = ring_with_backpressure(
         "entry",
         config.group.entry_ring,
         move || LogWrite::slot(first_buffer),
@@ -117,13 +117,13 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
 
     // Rings 4 and 5, `send_small` and `send_bulk`: consensus → network. When ring 4 is full,
     // consensus takes no input. When ring 5 is full, consensus takes and sends no entries.
-    let (send_small, small) = ring_with_room(
+    let (send_small, small) = ring_with_backpressure(
         "send_small",
         sizes.small,
         SendSmall::slot,
         (&wakers.consensus, &of_network.waker(bit::SEND_SMALL)),
     );
-    let (send_bulk, bulk) = ring_with_room(
+    let (send_bulk, bulk) = ring_with_backpressure(
         "send_bulk",
         sizes.bulk,
         SendBulk::slot,
@@ -132,13 +132,13 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
 
     // Rings 6 and 7, `in_small` and `in_bulk`: network → consensus.
     // Full: messages wait in the network stage, up to a limit (`flow/network/backlog.rs`).
-    let (in_small, received_small) = ring_with_room(
+    let (in_small, received_small) = ring_with_backpressure(
         "in_small",
         sizes.small,
         InSmall::slot,
         (&wakers.network, &of_consensus.waker(bit::IN_SMALL)),
     );
-    let (in_bulk, received_bulk) = ring_with_room(
+    let (in_bulk, received_bulk) = ring_with_backpressure(
         "in_bulk",
         sizes.inbound_bulk,
         move || InBulk::slot(first_buffer),
@@ -146,7 +146,7 @@ pub(in crate::runtime) fn make(config: &Config, sizes: RingSizes, wakers: &Waker
     );
 
     // Ring 8, `apply`: consensus → apply, events at an index. Full: reads get `Busy`.
-    let (apply, events) = ring_with_room(
+    let (apply, events) = ring_with_backpressure(
         "apply",
         config.group.max_pending.max(sizes.small),
         || ApplyEvent::LeaderStop { term: 0 },
@@ -241,7 +241,7 @@ fn transfer_rings(
         wakers.transfer.clone(),
     );
     // Ring 11, `send_transfer`: transfer → network. Full: the transfer waits.
-    let (send, to_network) = ring_with_room(
+    let (send, to_network) = ring_with_backpressure(
         "send_transfer",
         TRANSFER_SLOTS,
         SendTransfer::slot,
@@ -257,7 +257,7 @@ fn transfer_rings(
         wakers.transfer.clone(),
     );
     // Ring 13, `transfer_event`: transfer → consensus. Full: the transfer waits.
-    let (event, events) = ring_with_room(
+    let (event, events) = ring_with_backpressure(
         "transfer_event",
         TRANSFER_SLOTS,
         || TransferEvent::Failed { to: NodeId::NONE },
@@ -275,8 +275,8 @@ fn transfer_rings(
     }
 }
 
-/// A ring whose writer sleeps while it lacks room, and only then is woken when slots are freed.
-fn ring_with_room<T: Send + Sync + 'static>(
+/// A ring whose writer sleeps while it lacks capacity, and only then is woken when slots are freed.
+fn ring_with_backpressure<T: Send + Sync + 'static>(
     name: &'static str,
     slots: usize,
     slot: impl FnMut() -> T + Send + 'static,
@@ -334,11 +334,11 @@ impl Ends {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flow::consensus::senders::BULK_ENTRY_ROOM;
+    use crate::flow::consensus::senders::BULK_ENTRY_SLOTS;
     use crate::flow::network::backlog::max_waiting_bytes;
 
     #[test]
-    fn each_valid_configuration_has_room_beyond_its_reserves() {
+    fn each_valid_configuration_has_capacity_beyond_its_reserves() {
         let powers = || (0..18).map(|exponent| 1_usize << exponent);
         let mut valid = 0;
         for preset in [
@@ -355,8 +355,8 @@ mod tests {
                     }
                     valid += 1;
                     let sizes = RingSizes::of(&config);
-                    assert!(sizes.small.min(sizes.bulk) >= 2 * SEND_ROOM, "{config:?}");
-                    assert!(entry_ring >= 2 * BULK_ENTRY_ROOM, "{config:?}");
+                    assert!(sizes.small.min(sizes.bulk) >= 2 * SEND_SLOTS, "{config:?}");
+                    assert!(entry_ring >= 2 * BULK_ENTRY_SLOTS, "{config:?}");
                     assert!(max_waiting_bytes(&config) > config.max_inflight_bytes);
                 }
             }

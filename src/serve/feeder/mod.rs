@@ -31,7 +31,7 @@ const MAX_FETCHED: usize = 16;
 /// KiB.
 const MAX_OF_STREAM: usize = 4096;
 const MAX_OF_PORT: usize = 64 << 10;
-/// A stream has room for so many requests, whatever the others have.
+/// A stream has capacity for so many requests, whatever the others have.
 const MIN_OF_STREAM: usize = 16;
 
 pub(super) struct Feeder {
@@ -74,7 +74,7 @@ impl Feeder {
     }
 
     /// Whether a stream with so many requests may make another one.
-    pub(super) fn has_room(&self, of_stream: usize) -> bool {
+    pub(super) fn has_capacity(&self, of_stream: usize) -> bool {
         of_stream < MIN_OF_STREAM || of_stream < MAX_OF_STREAM && self.open < MAX_OF_PORT
     }
 

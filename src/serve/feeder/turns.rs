@@ -104,7 +104,7 @@ pub(super) fn run(orders: &Receiver<Order>, answer: &dyn Fn(Fetched)) {
         has_worked |= !turns.next.is_empty();
         turns.serve(now);
         let expiry = turns.replies.expire(now);
-        // An answer that has waited for room may have used up an unpark.
+        // An answer that has waited for capacity may have used up an unpark.
         if !has_worked {
             match turns.due.into_iter().chain(expiry).min() {
                 Some(due) => thread::park_timeout(due.saturating_duration_since(now)),

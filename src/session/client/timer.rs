@@ -31,7 +31,7 @@ use ringraft_session::Sequence;
 
 use crate::node::Node;
 use crate::request::pending::Pending;
-use crate::request::room;
+use crate::request::waiting_tasks;
 use crate::session::client::background::start_on_wake;
 use crate::session::client::in_flight::InFlight;
 use crate::session::client::reaper::{CHECK_INTERVAL, Reaper};
@@ -75,13 +75,13 @@ struct Interval {
     /// The window's next number when the interval began. The commands below this number are late
     /// when the interval ends.
     begun_below: Sequence,
-    pause: room::Wait,
+    pause: waiting_tasks::Wait,
 }
 
 /// The reaper, and the pause before its next check.
 struct Reaping {
     reaper: Reaper,
-    pause: Option<room::Wait>,
+    pause: Option<waiting_tasks::Wait>,
 }
 
 impl NodeTimer {

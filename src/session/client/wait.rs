@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::error::{ProposeError, ReadError};
 use crate::node::Node;
 use crate::request::pending::Pending;
-use crate::request::room;
 use crate::request::token::Reply;
+use crate::request::waiting_tasks;
 use crate::session::client::time::Deadline;
 
 /// The outcome of one attempt: the session table's answer, or the node's error.
@@ -79,7 +79,7 @@ pub(super) fn run_blocking<T>(future: impl Future<Output = T>) -> T {
 pub(super) struct Await {
     /// A running pause of the current node, and the timeout for which it was started. It is kept
     /// for the next wait, because a new pause costs an allocation and a lock.
-    timer: Option<(room::Wait, Duration)>,
+    timer: Option<(waiting_tasks::Wait, Duration)>,
 }
 
 impl fmt::Debug for Await {

@@ -21,7 +21,7 @@ use crate::sim::world::trace;
 const STAYS_IN_BOUND: &str = "a node stays within the manual's space";
 const CATCHES_UP: &str = "a follower catches up on the manual's volume";
 const FREES_SPACE: &str = "needless files go";
-const KEEPS_ROOM: &str = "no node takes another's last space";
+const KEEPS_SPACE: &str = "no node takes another's last space";
 const ALARMS: &str = "an alarm begins and ends with its cause";
 
 /// The server that falls behind, and the other follower.
@@ -78,8 +78,8 @@ impl Testbed<'_> {
         self.check_settles()
     }
 
-    /// A follower advances, but its link carries a third of the load. The leader must keep room for
-    /// its own snapshots.
+    /// A follower advances, but its link carries a third of the load. The leader must keep free
+    /// space for its own snapshots.
     pub(super) fn outpaced(&mut self) -> CheckResult {
         self.leave_behind()?;
         self.slow_links(&[LAGGARD]);
@@ -98,7 +98,11 @@ impl Testbed<'_> {
                 alarm.is_some()
             },
         )?;
-        self.require(KEEPS_ROOM, alarm.is_none(), format!("n1 reports {alarm:?}"))?;
+        self.require(
+            KEEPS_SPACE,
+            alarm.is_none(),
+            format!("n1 reports {alarm:?}"),
+        )?;
         self.clients.stop();
         self.check_settles()
     }

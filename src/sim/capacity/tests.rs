@@ -166,7 +166,7 @@ fn a_quorum_waits_for_no_pause_that_earlier_load_has_booked() {
 }
 
 #[test]
-fn a_slow_follower_leaves_the_leader_room_for_its_snapshots() {
+fn a_slow_follower_leaves_the_leader_space_for_its_snapshots() {
     passes(151, &["Outpaced"]);
 }
 

@@ -29,7 +29,7 @@ impl History {
         }
     }
 
-    /// A history that goes on after this one, with room for `events` before it.
+    /// A history that goes on after this one, with space for `events` before it.
     pub(crate) fn next(&self, events: u64) -> Self {
         Self {
             events: self.events + events,

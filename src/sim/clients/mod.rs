@@ -173,8 +173,8 @@ impl Clients {
         } else {
             1
         };
-        let room = (plan.max_open + plan.burst as usize).saturating_sub(self.open) as u64;
-        let count = count.min(self.left).min(room);
+        let free_capacity = (plan.max_open + plan.burst as usize).saturating_sub(self.open) as u64;
+        let count = count.min(self.left).min(free_capacity);
         self.left -= count;
         count
     }

@@ -495,8 +495,8 @@ impl SessionClients {
             wrong(&format!("entry {} still found the session", record.found))?;
         }
         let limits = self.workload.limits;
-        let makes_room = self.openings > u64::from(limits.sessions);
-        if !(record.closed || makes_room || limits.expire_after.is_some() || self.limits_changed) {
+        let may_evict = self.openings > u64::from(limits.sessions);
+        if !(record.closed || may_evict || limits.expire_after.is_some() || self.limits_changed) {
             wrong("there was no reason to evict the session")?;
         }
         for client in &mut self.clients {

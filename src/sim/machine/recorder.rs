@@ -224,8 +224,8 @@ impl Recorder {
             return;
         };
         let request = match (request, Answer::decode(reply)) {
-            (Request::Open, Answer::Opened { session, .. }) => SessionUse::MakeRoom(Some(session)),
-            (Request::SetLimits(_), _) => SessionUse::MakeRoom(None),
+            (Request::Open, Answer::Opened { session, .. }) => SessionUse::MayEvict(Some(session)),
+            (Request::SetLimits(_), _) => SessionUse::MayEvict(None),
             (Request::Close { session }, _) => SessionUse::Close(session),
             (Request::Numbered { session, .. } | Request::Keep { session, .. }, _) => {
                 SessionUse::Use(session)

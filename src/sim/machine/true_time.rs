@@ -43,8 +43,9 @@ pub(crate) enum SessionUse {
     Nothing,
     Use(u64),
     Close(u64),
-    /// The entry opens this session, or changes the limits. Either may evict sessions to make room.
-    MakeRoom(Option<u64>),
+    /// The entry opens this session, or changes the limits. Either may evict sessions to free up
+    /// capacity.
+    MayEvict(Option<u64>),
 }
 
 /// A timer that is pending.
@@ -229,7 +230,7 @@ impl TrueTimes {
             };
             let idle_us = at_us - used_us;
             let has_reason =
-                request == SessionUse::Close(session) || matches!(request, SessionUse::MakeRoom(_));
+                request == SessionUse::Close(session) || matches!(request, SessionUse::MayEvict(_));
             let is_expired = end == index && !has_reason;
             self.sessions_expired += u64::from(is_expired);
             let check = if is_expired && idle_us + allowed_us <= expire_after_us {
@@ -247,7 +248,7 @@ impl TrueTimes {
                 ),
             );
         }
-        if let SessionUse::Use(session) | SessionUse::MakeRoom(Some(session)) = request {
+        if let SessionUse::Use(session) | SessionUse::MayEvict(Some(session)) = request {
             self.uses.entry(session).or_default().push((index, at_us));
         }
         Ok(())
@@ -308,7 +309,7 @@ mod tests {
             let (mut times, ends) = (times(0), BTreeMap::from([(7, end)]));
             let outcome = (1..=9).try_for_each(|index| {
                 let request = match index {
-                    1 => SessionUse::MakeRoom(Some(7)),
+                    1 => SessionUse::MayEvict(Some(7)),
                     2 => SessionUse::Use(7),
                     _ => SessionUse::Nothing,
                 };

@@ -135,7 +135,7 @@ pub(crate) struct Channel {
     pub(crate) ready: VecDeque<Delivery>,
     /// The connection whose `Up` the host has taken and whose `Down` it has not.
     pub(crate) up_epoch: Option<u64>,
-    /// The peer had no room to announce its groups, and tries again.
+    /// The peer had no capacity to announce its groups, and tries again.
     pub(crate) repeats_announcement: bool,
     /// Frames held back by a cut.
     held_back: VecDeque<Delivery>,
@@ -289,7 +289,7 @@ impl State {
             packet: Packet::Frame(frame),
         };
         let is_presence = delivery.is_presence();
-        let is_full = !self.has_room(to, from);
+        let is_full = !self.has_capacity(to, from);
         self.channel(to, from).repeats_announcement = is_presence && is_full;
         if is_full {
             self.counts.add("network: send queue full");
@@ -355,7 +355,7 @@ impl State {
         }
     }
 
-    fn has_room(&mut self, to: usize, from: usize) -> bool {
+    fn has_capacity(&mut self, to: usize, from: usize) -> bool {
         let most = self.conditions.queue_frames;
         let channel = self.channel(to, from);
         channel.held_back.len() + channel.ready.len() < most
@@ -603,7 +603,7 @@ impl State {
         (0..self.hosts).any(|peer| {
             let channel = self.channel(host, peer);
             !channel.ready.is_empty()
-                || self.channel(peer, host).repeats_announcement && self.has_room(peer, host)
+                || self.channel(peer, host).repeats_announcement && self.has_capacity(peer, host)
         })
     }
 

@@ -53,7 +53,7 @@ struct Lane {
 }
 
 impl Lane {
-    fn has_room(&self, frame: &Frame) -> bool {
+    fn has_capacity(&self, frame: &Frame) -> bool {
         self.frames.len() < self.max_frames && self.bytes + length(frame) <= self.max_bytes
     }
 
@@ -89,7 +89,7 @@ pub(crate) struct Pipe {
     drained_us: u64,
     arrived_frames: u64,
     cut_since_us: Option<u64>,
-    /// The kernel has made room in a lane, which wakes the sender's network thread.
+    /// The kernel has freed capacity in a lane, which wakes the sender's network thread.
     is_writable: bool,
     repeats: Repeats,
 }
@@ -149,7 +149,7 @@ impl Pipe {
         self.take_us().min(self.arrival_us())
     }
 
-    /// Passes frames to the kernel while it has room.
+    /// Passes frames to the kernel while it has capacity.
     fn write(&mut self, now_us: u64) {
         while self.take_us() <= now_us
             && let Some(frame) = self.lanes.iter_mut().find_map(Lane::pop)
@@ -241,7 +241,7 @@ impl State {
         })
     }
 
-    /// Whether a lane of the host has got room since the last call.
+    /// Whether a lane of the host has got free capacity since the last call.
     pub(crate) fn take_writable(&mut self, host: usize) -> bool {
         let mut is_writable = false;
         for to in 0..self.hosts {
@@ -261,7 +261,7 @@ impl State {
         if self.pipe(to, from).epoch != Some(epoch) {
             return Ok(()); // The connection has ended; the sender does not know yet.
         }
-        if !self.pipe(to, from).lanes[lane].has_room(&frame) {
+        if !self.pipe(to, from).lanes[lane].has_capacity(&frame) {
             self.counts.add("network: send queue full");
             return Err(SendError::Full);
         }
@@ -356,11 +356,11 @@ mod tests {
     fn a_small_frame_overtakes_only_what_the_kernel_has_not_taken() {
         let mut pipe = pipe();
         for group in 1..=4 {
-            assert!(pipe.lanes[1].has_room(&frame(group)));
+            assert!(pipe.lanes[1].has_capacity(&frame(group)));
             pipe.lanes[1].push(frame(group));
             pipe.write(0);
         }
-        assert!(!pipe.lanes[1].has_room(&frame(5)));
+        assert!(!pipe.lanes[1].has_capacity(&frame(5)));
         pipe.lanes[0].push(frame(9));
         assert_eq!(
             arrivals(&mut pipe),

@@ -224,7 +224,7 @@ impl World<'_> {
                     (node.disk_full, node.armed.full) = (true, true);
                 }
                 let until = self.draw_fault_end();
-                self.faults.undos.push((until, Undo::Room(at.host)));
+                self.faults.undos.push((until, Undo::DiskSpace(at.host)));
             }
             FaultKind::ReadError if self.hosts[at.host].process.is_some() => {
                 self.end_host(at.host, ProcessEnd::Killed)?;
@@ -386,7 +386,7 @@ impl World<'_> {
                     self.nodes[at].reads_fail = false;
                 }
             }
-            Undo::Room(host) => {
+            Undo::DiskSpace(host) => {
                 // `armed.full` stays: this process may still report an earlier failure.
                 let own = &mut self.hosts[*host].disk;
                 own.memory.set_capacity(None);

@@ -149,9 +149,9 @@ impl Scan {
     /// over damage.
     fn find(&mut self, offset: &mut u64, first: u64) -> io::Result<Option<Block>> {
         const HEADER: u64 = HEADER_BYTES as u64;
-        while let Some(room) = self.len.checked_sub(*offset + HEADER) {
+        while let Some(free_space) = self.len.checked_sub(*offset + HEADER) {
             let block = Block::decode(self.bytes(*offset, HEADER)?, *offset);
-            let Some(block) = block.filter(|block| block.len <= room) else {
+            let Some(block) = block.filter(|block| block.len <= free_space) else {
                 *offset += 1;
                 continue;
             };

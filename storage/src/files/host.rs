@@ -301,7 +301,7 @@ impl HostDirectory {
     /// Like [`delete_group`](Self::delete_group), but records nothing, and so needs no free space.
     pub fn discard_group(&self, group: u32) -> Result<(), StorageError> {
         let path = self.group_path(group);
-        // The lock writes a file, which a start without room may not have created.
+        // The lock writes a file, which a start without space may not have created.
         let _lock = match lock(&Disk::new(&path)) {
             Err(error) if !error.is_disk_full() => return Err(error),
             held => held,

@@ -115,7 +115,7 @@ pub(super) struct Forgotten {
 
 /// Entries that are written and flushed together, and the logs that wait for that.
 pub(super) struct Batch<F> {
-    /// Room for the header, then the entries.
+    /// Space for the header, then the entries.
     pub(super) bytes: Vec<u8>,
     pub(super) first: u64,
     pub(super) count: u32,
@@ -233,7 +233,7 @@ impl<F> Batch<F> {
 }
 
 impl<F: File> Batch<F> {
-    /// Copies a range of a file. `false`: there is no room, or it cannot be read.
+    /// Copies a range of a file. `false`: there is no space, or it cannot be read.
     pub(super) fn copy(
         &mut self,
         name: &[u8],

@@ -37,7 +37,7 @@ pub(super) enum Route {
     Own,
     /// The log flushes its own files, and sets its flag, so that it can use the journal next.
     OwnWithFlag,
-    /// All files are copied into a batch, as far as that has room.
+    /// All files are copied into a batch, as far as that has space.
     Journal,
     /// The files with entries are copied into a batch, and the other files are flushed beside it.
     KnownFiles,

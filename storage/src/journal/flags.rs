@@ -92,7 +92,7 @@ impl<D: Dir> Inner<D> {
 
     /// Makes the log in `dir` complete without the journal, and clears its flag.
     pub(super) fn leave(self: &Arc<Self>, dir: &Path) -> io::Result<()> {
-        self.room.forget(dir);
+        self.space.forget(dir);
         let folder = self.folder_of(&dir.join(META_NAME));
         let Some(is_set) = self.flags.logs.lock().get(&folder).cloned() else {
             return Ok(()); // The journal takes no flush without the flag.

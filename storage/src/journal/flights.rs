@@ -86,7 +86,7 @@ impl<F> Flights<F> {
     }
 
     /// Whether batches are in flight, and a further batch may begin.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         let is_sound = |flight: &Flight<F>| flight.state != FlightState::Incomplete;
         (1..MAX_BATCHES).contains(&self.queue.len())
             && self.overlap.gains()
@@ -97,7 +97,7 @@ impl<F> Flights<F> {
     pub(super) fn free_slot(&self, now: Option<Instant>) -> Option<usize> {
         if let Some(newest) = self.queue.back() {
             let is_early = |(now, began)| now < began + self.overlap.spacing();
-            if !self.has_room() || now.zip(newest.began).is_some_and(is_early) {
+            if !self.has_capacity() || now.zip(newest.began).is_some_and(is_early) {
                 return None;
             }
         }

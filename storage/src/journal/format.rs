@@ -167,7 +167,7 @@ pub(super) fn set_unreported(bytes: &mut [u8], count: u32) {
     bytes[36..40].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Completes a batch: `bytes` has room for the header, and then `count` entries.
+/// Completes a batch: `bytes` has space for the header, and then `count` entries.
 pub(super) fn seal(bytes: &mut [u8], salt: u64, first: u64, count: u32, live_from: u64) {
     let len = bytes.len() as u32;
     bytes[..8].copy_from_slice(&salt.to_le_bytes());

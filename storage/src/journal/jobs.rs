@@ -19,7 +19,7 @@ impl<D: Dir> Inner<D> {
         // A creation begins with the removal of any earlier files.
         assert!(writer.is_none(), "the journal's files are created twice");
         let is_shared = self.lock_state().status.is_shared();
-        if !self.has_room(is_shared) || !is_shared && !self.is_worth_creating() {
+        if !self.has_space(is_shared) || !is_shared && !self.is_worth_creating() {
             return self.lock_state().status.not_created();
         }
         // Many logs lose more without a journal than beside its zeros.
@@ -47,7 +47,7 @@ impl<D: Dir> Inner<D> {
         self.lock_state().status.check()?;
         let writer = writer.as_mut().ok_or_else(writer::closed)?;
         let in_other = writer.end_of_other();
-        if !writer.has_room(batch.bytes.len() + self.most_bytes())
+        if !writer.has_space(batch.bytes.len() + self.most_bytes())
             && self.lock_state().status.is_in_use()
         {
             // After a failed write-back, the other file cannot be reused. The logs then need the
@@ -56,7 +56,7 @@ impl<D: Dir> Inner<D> {
         }
         batch.live_from = self.lock_state().live.written_back();
         let confirmation = usize::from(self.lock_state().live.is_voided_by(batch)) * STEP as usize;
-        if !writer.has_room(batch.bytes.len() + confirmation) {
+        if !writer.has_space(batch.bytes.len() + confirmation) {
             self.write_back(in_other)?;
             if self.lock_state().live.void_below() < in_other {
                 self.mark(writer)?;
@@ -68,7 +68,7 @@ impl<D: Dir> Inner<D> {
                 self.write_back_soon(writer.end_of_other());
             }
         }
-        self.note_room(writer);
+        self.note_free_space(writer);
         let file = writer.write(batch)?;
         if self.lock_state().live.is_voided_by(batch) {
             return writer.confirm(batch.live_from).map(Some);

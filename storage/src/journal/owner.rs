@@ -84,8 +84,12 @@ impl<F: File> SharedState<F> {
         self.needs_submit.store(needs_submit, Ordering::Relaxed);
         let has_files = state.status.is_creating() || state.status.is_in_use();
         self.has_files.store(has_files, Ordering::Relaxed);
-        let has_room = state.flights.has_room();
-        let below = if has_room { state.sequence.taken() } else { 0 };
+        let has_capacity = state.flights.has_capacity();
+        let below = if has_capacity {
+            state.sequence.taken()
+        } else {
+            0
+        };
         self.joinable_below.store(below, Ordering::Relaxed);
     }
 }

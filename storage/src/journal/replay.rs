@@ -211,7 +211,7 @@ impl Pending {
         newer::spare(&log, ("", *incarnation), &mut patches, path)?;
         for (name, patches) in &patches {
             if let Some(file) = open_existing(&log, name)? {
-                check_room(&file, patches)?;
+                check_space(&file, patches)?;
             }
         }
         Ok(Overlay::new(log, patches))
@@ -532,7 +532,7 @@ fn restore<D: Dir>(
         let Some(file) = open_existing(dir, &format!("{folder}{name}"))? else {
             continue; // The log has removed it.
         };
-        check_room(&file, patches)?;
+        check_space(&file, patches)?;
         for Patch { at, bytes } in patches.iter() {
             // If the rest of the page is unreadable, recovery finds out which records are lost.
             patch(&file, *at, bytes)?;
@@ -543,7 +543,7 @@ fn restore<D: Dir>(
 }
 
 /// Refuses a file that ends before its patches.
-fn check_room<F: File>(file: &F, patches: &[Patch]) -> Result<(), StorageError> {
+fn check_space<F: File>(file: &F, patches: &[Patch]) -> Result<(), StorageError> {
     let len = file.length().doing("read the length of", file.path())?;
     if patches.iter().any(|patch| patch.end() > len) {
         let detail = format!("it has {len} bytes, and was longer when the journal was written");

@@ -6,8 +6,8 @@ mod copies;
 mod missing;
 mod overlap;
 mod parallel;
-mod room;
 mod short;
+mod space;
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! The thread that asks for a write-back lists the files. The background thread flushes the files,
 //! and reports through atomics. With its low priority, it must never lock the journal's state,
-//! which every flush of a log needs. A batch that has run out of room does the rest itself.
+//! which every flush of a log needs. A batch that has run out of space does the rest itself.
 //!
 //! The files of several logs are flushed in parallel, in steps. A step counts only when all of
 //! its flushes have succeeded.
@@ -136,9 +136,9 @@ impl<D: Dir> Inner<D> {
     }
 
     /// Ends the pauses of the write-back when the journal fills up.
-    pub(super) fn note_room(&self, writer: &Writer<D>) {
+    pub(super) fn note_free_space(&self, writer: &Writer<D>) {
         let rest = self.options.file_bytes - self.options.file_bytes / UNHURRIED_PART;
-        let is_urgent = !writer.has_room(rest as usize);
+        let is_urgent = !writer.has_space(rest as usize);
         self.write_back
             .is_urgent
             .store(is_urgent, Ordering::Relaxed);
@@ -187,9 +187,9 @@ impl<D: Dir> Inner<D> {
         }
         let (threads, below, mut bytes) = (self.flush_threads(), listed.below, 0);
         let fits = |live: &&Live<D::File>| {
-            let has_room = bytes < max_bytes;
+            let has_space = bytes < max_bytes;
             bytes += live.new_bytes;
-            has_room
+            has_space
         };
         let count = listed
             .files

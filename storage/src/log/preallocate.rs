@@ -37,8 +37,8 @@ use crate::medium::{Dir, File, Map, reserve};
 use crate::snapshot::id::FOLDER;
 use crate::warnings::{OrWarn, Survived, if_present, warn};
 
-/// A reserve file is created only if the disk has room for this many such files. Snapshots need the
-/// space more.
+/// A reserve file is created only if the disk has space for this many such files. Snapshots need
+/// the space more.
 const RESERVE_MARGIN: u64 = 16;
 
 /// Maximum waiting jobs of a log. Beyond this limit, the log keeps its purged segments a little
@@ -168,7 +168,7 @@ impl<D: Dir> SegmentFactory<D> {
 
     /// Prepares a segment of `len` bytes: a purged segment that no reader holds, or else a new
     /// file. The segment has at least `least` bytes, and exceeds `segment_bytes` only if its first
-    /// record needs the room.
+    /// record needs the space.
     fn preallocate(
         &mut self,
         len: u64,
@@ -195,7 +195,7 @@ impl<D: Dir> SegmentFactory<D> {
     }
 
     /// Creates a reserve file that waits like a purged segment, if no segment waits, a purge is
-    /// expected, and the disk has room.
+    /// expected, and the disk has space.
     fn reserve(&mut self, is_hurried: &AtomicBool) {
         let len = self.wanted_bytes;
         let has_snapshot = || {
@@ -205,8 +205,8 @@ impl<D: Dir> SegmentFactory<D> {
                 .or_warn(Survived::OptionalRead, &self.dir.path(FOLDER));
             names.is_some_and(|names| !names.is_empty())
         };
-        let has_room = || (self.dir.free_bytes()).is_none_or(|free| free / RESERVE_MARGIN >= len);
-        if !self.idle.is_empty() || self.failed.is_some() || !has_snapshot() || !has_room() {
+        let has_space = || (self.dir.free_bytes()).is_none_or(|free| free / RESERVE_MARGIN >= len);
+        if !self.idle.is_empty() || self.failed.is_some() || !has_snapshot() || !has_space() {
             return;
         }
         let header = self.spare_header(self.next_seq, len);
@@ -469,7 +469,7 @@ impl<D: Dir> Preallocator<D> {
             len *= GROWTH;
         }
         self.add(Job::Preallocate { len, least });
-        // A snapshot has only the rest of this segment to make room, and on busy cores the thread
+        // A snapshot has only the rest of this segment to free space, and on busy cores the thread
         // may take that long to find that the disk is full.
         if self.dir.free_bytes().is_some_and(|free| free < before) {
             self.jobs.is_hurried.store(true, Ordering::Relaxed);

@@ -13,7 +13,7 @@
 //! their indexes are below any later `base`, and their markers name another number.
 //!
 //! The short first segments leave too few files to reuse. So while a log still begins with them and
-//! has a snapshot, it keeps a second spare of full length, if the disk has room for 16 of them. A
+//! has a snapshot, it keeps a second spare of full length, if the disk has space for 16 of them. A
 //! log under steady load then creates no file after its first purge.
 
 use std::collections::VecDeque;

@@ -83,7 +83,7 @@ pub(crate) fn is_cacheable(file: &impl File, from: u64, to: u64) -> io::Result<b
 /// Fills `out`, which lies within one page of the file, past the page cache.
 fn read_in_page(file: &impl File, offset: u64, out: &mut [u8]) -> io::Result<()> {
     let mut page = Pages::with_capacity(PAGE as usize);
-    let (page, skip) = (page.room(), (offset % PAGE) as usize);
+    let (page, skip) = (page.capacity_mut(), (offset % PAGE) as usize);
     let start = offset - skip as u64;
     let len = file.read_past_cache(start, page).inspect_err(|error| {
         warn(

@@ -46,7 +46,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// An empty buffer with room for at least `bytes`.
+    /// An empty buffer with space for at least `bytes`.
     pub fn with_capacity(bytes: usize) -> Self {
         let memory = vec![0; bytes.next_multiple_of(ALIGNMENT) + ALIGNMENT];
         let address = memory.as_ptr().addr();
@@ -73,7 +73,7 @@ impl Pages {
     }
 
     /// All of its capacity, to read into.
-    pub(crate) fn room(&mut self) -> &mut [u8] {
+    pub(crate) fn capacity_mut(&mut self) -> &mut [u8] {
         let capacity = self.capacity();
         &mut self.memory[self.skip..][..capacity]
     }

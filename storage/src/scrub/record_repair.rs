@@ -271,10 +271,10 @@ impl<D: Dir> RecordRepair<D> {
             let marker = marker.filter(|marker| marker.end_index == index);
             if self.place.segment_end == Some(index) {
                 let is_sealed = marker.is_some_and(|marker| marker.kind == MarkerKind::Seal);
-                let has_room = end + MARKER_LEN as u64 <= source.len();
+                let has_space = end + MARKER_LEN as u64 <= source.len();
                 if is_sealed {
                     found = Some((count, len, None));
-                } else if has_room && self.end_is_fixed {
+                } else if has_space && self.end_is_fixed {
                     let seal = TailMarker {
                         kind: MarkerKind::Seal,
                         end_index: index,

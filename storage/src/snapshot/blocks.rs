@@ -93,7 +93,7 @@ impl Block {
     }
 
     /// The free part of the buffer, but no more than `most` bytes.
-    fn room(&mut self, most: usize) -> &mut [u8] {
+    fn spare_mut(&mut self, most: usize) -> &mut [u8] {
         let from = self.skip + self.filled;
         let to = from + most.min(self.free());
         if self.memory.len() < to {
@@ -144,7 +144,7 @@ impl Block {
             most = left.next_multiple_of(ALIGNMENT);
         }
         let (piece_bytes, mut done) = (self.piece_bytes(throttle), 0);
-        for piece in self.room(most).chunks_mut(piece_bytes) {
+        for piece in self.spare_mut(most).chunks_mut(piece_bytes) {
             let read = throttle.in_turn(|| file.read_past_cache(from + done as u64, piece));
             let read = read.or_warn(Survived::Read, file.path()).unwrap_or(0);
             done += read;
@@ -206,8 +206,11 @@ impl<F: File> BlockWriter<F> {
         let mut block = Block::new(io_mode.chunk_bytes);
         block.move_to(at);
         let before = (at - block.from) as usize;
-        file.read_at(block.from, block.room(before))
-            .doing_at("read", file.path(), block.from)?;
+        file.read_at(block.from, block.spare_mut(before)).doing_at(
+            "read",
+            file.path(),
+            block.from,
+        )?;
         block.filled = before;
         Ok(Self {
             file,
@@ -232,9 +235,9 @@ impl<F: File> BlockWriter<F> {
     /// Appends bytes. After an error, the writer must not be used any more.
     pub(super) fn push(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         while !bytes.is_empty() {
-            let room = self.block.room(bytes.len());
-            let (now, later) = bytes.split_at(room.len());
-            room.copy_from_slice(now);
+            let spare = self.block.spare_mut(bytes.len());
+            let (now, later) = bytes.split_at(spare.len());
+            spare.copy_from_slice(now);
             self.block.filled += now.len();
             bytes = later;
             if self.block.free() == 0 {
@@ -480,7 +483,7 @@ mod tests {
         for block in [&mut out.block, &mut scan.block] {
             assert!(block.memory.len() < 2 * ALIGNMENT, "{}", block.memory.len());
             let place = block.bytes().as_ptr();
-            assert_eq!(block.room(usize::MAX).len(), BLOCK - 100);
+            assert_eq!(block.spare_mut(usize::MAX).len(), BLOCK - 100);
             assert_eq!(block.bytes().as_ptr(), place);
             assert_eq!(place.addr() % ALIGNMENT, 0);
         }

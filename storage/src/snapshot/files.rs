@@ -111,8 +111,8 @@ impl<D: Dir> Snapshots<D> {
         Ok(id.bytes.saturating_sub(self.length_of(&id.file(PARTIAL))?))
     }
 
-    /// Checks that the disk has room for the missing part of a peer's snapshot.
-    pub fn check_room(&self, id: SnapshotId) -> Result<(), StorageError> {
+    /// Checks that the disk has space for the missing part of a peer's snapshot.
+    pub fn check_space(&self, id: SnapshotId) -> Result<(), StorageError> {
         let (name, needed) = (id.file(PARTIAL), self.missing_bytes(id)?);
         let Some(free) = self.free_bytes().filter(|free| *free < needed) else {
             return Ok(());

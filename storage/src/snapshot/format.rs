@@ -236,7 +236,7 @@ mod tests {
     use crate::membership::Member;
 
     #[test]
-    fn a_header_has_room_for_members_and_service() {
+    fn a_header_has_space_for_members_and_service() {
         for address_len in 0..=255 {
             let address = |id: u32| format!("{id}").repeat(address_len);
             let members = (1..=3).map(|id| Member::voter(NodeId(id), address(id)));

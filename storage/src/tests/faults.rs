@@ -311,9 +311,9 @@ fn a_full_disk_is_reported_early_and_stops_the_log_only_at_the_end_of_the_segmen
 
     // No space is freed: the log fails, and opens again with all durable records once there is
     // more.
-    let room = (16 << 10) - log.tail as usize;
+    let free_space = (16 << 10) - log.tail as usize;
     let next = log.last() + 1;
-    let error = log.append(&batch(next, next + 20, 1, room / 2), next, next + 20);
+    let error = log.append(&batch(next, next + 20, 1, free_space / 2), next, next + 20);
     let error = error.expect_err("no room");
     let StorageError::Io { source, .. } = &error else {
         panic!("{error}")

@@ -87,7 +87,7 @@ impl Host {
     fn new(journal: JournalOptions, latency_us: u64) -> Self {
         let mut host = Self::open(journal, latency_us, options());
         // The first segments are short, and a log that fills them quickly leaves the journal.
-        while host.log.room() < 3 << 20 {
+        while host.log.free_space() < 3 << 20 {
             host.commit(600 << 10);
         }
         assert!((0..2000).any(|_| host.commit(8)), "no direct write");
@@ -133,10 +133,10 @@ impl Host {
 
     /// Flushes one record, and returns whether that was a direct write.
     fn commit(&mut self, len: usize) -> bool {
-        let (before, room) = (self.log.direct_flushes(), self.log.room());
+        let (before, free_space) = (self.log.direct_flushes(), self.log.free_space());
         self.log.append_some(1, 1, len);
         self.log.flush();
-        if self.purges && room < self.log.room() {
+        if self.purges && free_space < self.log.free_space() {
             self.log.snapshot_durable();
             self.log.purge_before(self.log.durable()).expect("purged");
         }
@@ -231,7 +231,7 @@ fn power_cuts_lose_nothing_while_the_longest_batches_are_in_flight() {
     for (seed, lone_batches) in [(1, 1), (2, 70)] {
         assert_eq!(host.direct_of(lone_batches, 400 << 10), lone_batches);
         // A further segment would end the overlap.
-        while host.log.room() < 8 * (500 << 10) {
+        while host.log.free_space() < 8 * (500 << 10) {
             assert!(host.commit(400 << 10));
         }
         let durable = host.log.durable();

@@ -178,7 +178,7 @@ fn a_power_failure_before_any_step_of_the_reserve_is_safe() {
 }
 
 #[test]
-fn a_reserve_without_room_is_no_error() {
+fn a_reserve_without_space_is_no_error() {
     let memory = Memory::new(1);
     memory.set_capacity(Some(15 * FIRST_SEGMENT));
     let mut log = open_growing(&memory);

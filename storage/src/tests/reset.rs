@@ -191,11 +191,11 @@ fn a_full_disk_is_reported_before_anything_is_changed() {
     while log.preallocation_error().is_none() {
         log.append_some(1, 1, 1000);
     }
-    let (room, before) = (log.last(), log.contents());
+    let (last, before) = (log.last(), log.contents());
     let error = log.reset_to(100, 2).expect_err("no room").to_string();
     assert!(error.contains("free some space"), "{error}");
     assert!(log.failed().is_none() && before.starts_with(&old));
-    assert_eq!((log.last(), log.contents()), (room, before));
+    assert_eq!((log.last(), log.contents()), (last, before));
     memory.set_capacity(None);
     log.reset_to(100, 2).expect("there is room");
     assert_eq!(open(&memory.power_cut(Loss::All)).first(), 101);

@@ -290,7 +290,7 @@ fn an_unfinished_snapshot_is_removed_when_dropped() {
     drop(file);
     other.finish().expect("an empty state");
     assert_eq!(memory.list("snap").expect("listed").len(), 1);
-    // The header has room for every membership.
+    // The header has space for every membership.
     let members = (1..15).map(|id| Member::voter(NodeId(id), "n".repeat(255)));
     let meta = SnapshotMeta {
         membership: Membership::new(HistoryId::NONE, 0, members.collect()).expect("valid"),

@@ -34,9 +34,9 @@ fn assert_appends_read_nothing<D: Dir>(dir: D) {
         .0;
     // Appends until the next segment of the full length has begun.
     let next_segment = |log: &mut Log<D>| loop {
-        let room = log.room();
+        let free_space = log.free_space();
         append_bytes(log, 500_000);
-        if room < log.room() && SEGMENT_BYTES / 2 < log.room() as u64 {
+        if free_space < log.free_space() && SEGMENT_BYTES / 2 < log.free_space() as u64 {
             log.start_flush().expect("begun");
             log.wait_flush().expect("flushed");
             return;

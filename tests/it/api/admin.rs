@@ -104,7 +104,7 @@ fn a_host_that_ends_disconnects_its_clients() {
 }
 
 #[test]
-fn a_host_serves_32_clients_and_has_room_again_when_one_leaves() {
+fn a_host_serves_32_clients_and_has_capacity_again_when_one_leaves() {
     let fixture = Fixture::start(|it| it);
     let mut clients: Vec<Client> = (0..32)
         .map(|_| fixture.connect().expect("connected"))

@@ -274,7 +274,7 @@ fn each_group_of_a_host_begins_with_its_backup() {
     }
 }
 
-/// A disk without room for more than the header.
+/// A disk without space for more than the header.
 struct Full(usize);
 
 impl Write for Full {

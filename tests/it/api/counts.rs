@@ -25,8 +25,8 @@ fn requests_without_a_reply_are_counted_by_what_became_of_them() {
     let waiting: Vec<Pending> = (0..64)
         .map(|_| node.propose(b"+").expect("there is room"))
         .collect();
-    let no_room = node.propose(b"+").map(drop);
-    assert_eq!(no_room, Err(ProposeError::Busy));
+    let no_capacity = node.propose(b"+").map(drop);
+    assert_eq!(no_capacity, Err(ProposeError::Busy));
     assert_eq!(failed(), (1, 1, 0));
     for pending in waiting {
         assert_eq!(answer(pending), Err(ProposeError::Unknown));

@@ -77,8 +77,8 @@ fn every_node_accepts_commands_and_all_apply_the_same() {
     }
 }
 
-/// The acknowledgements that make room on the leader come on the same connections as the forwarded
-/// commands.
+/// The acknowledgements that free up capacity on the leader come on the same connections as the
+/// forwarded commands.
 #[test]
 fn a_leader_at_its_limit_answers_forwarded_commands_and_keeps_leading() {
     let three = Rig::three(|builder| {

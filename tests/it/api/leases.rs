@@ -26,7 +26,7 @@ fn plain(command: &[u8]) -> Vec<u8> {
     [&request, command].concat()
 }
 
-/// Takes all room of the node, with requests that never end.
+/// Takes all capacity of the node, with requests that never end.
 pub(super) fn fill(node: &Node) -> Vec<Pending<ReadError>> {
     let node = node.with_timeout(Duration::MAX);
     Vec::from_iter(std::iter::from_fn(|| node.until_applied(1 << 40).ok()))
@@ -304,7 +304,7 @@ fn the_lease_of_a_removed_node_ends() {
 }
 
 #[test]
-fn a_close_that_has_failed_can_be_repeated_and_needs_no_room() {
+fn a_close_that_has_failed_can_be_repeated_and_needs_no_capacity() {
     let mut cluster = cluster(SessionLimits::default(), |node| node.max_pending(64));
     let first = cluster.leader();
     let (node, other) = (cluster.node(first), cluster.node(NodeId(first.0 % 3 + 1)));

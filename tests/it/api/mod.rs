@@ -3,6 +3,7 @@
 
 mod admin;
 mod answers;
+mod backpressure;
 mod backup;
 mod blocking;
 mod clients;
@@ -41,7 +42,6 @@ mod reads;
 mod renumber;
 mod retries;
 mod rig;
-mod room;
 mod services;
 mod settings;
 mod shared_session;

@@ -40,7 +40,7 @@ fn a_full_disk_costs_no_output_whether_the_node_waits_or_restarts() {
         let (mut node, mut commands) = (start(), vec!["first".to_owned()]);
         commit(&node, b"first");
         let mut file = fs::File::create(&filler).expect("created");
-        // A file that the node fails to allocate meanwhile leaves room again.
+        // A file that the node fails to allocate meanwhile leaves space again.
         until("the disk refuses an output", || {
             io::copy(&mut io::repeat(1).take(65 << 20), &mut file).expect_err("the disk is full");
             commands.push("x".repeat(5000));

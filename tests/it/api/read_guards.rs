@@ -73,7 +73,7 @@ fn a_guard_of_any_consistency_sees_the_last_write_and_holds_up_none() {
 }
 
 #[test]
-fn the_last_view_is_granted_during_a_long_command_and_without_room_for_requests() {
+fn the_last_view_is_granted_during_a_long_command_and_without_capacity_for_requests() {
     let (places, machine) = (Places::new(), Publishes::default());
     let node = places
         .sole_initial_member()

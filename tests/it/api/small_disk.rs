@@ -87,7 +87,7 @@ fn the_backup_of_a_removed_snapshot_ends_only_if_its_space_is_needed() {
 }
 
 #[test]
-fn a_snapshot_that_found_no_room_is_repeated_after_the_state_has_shrunk() {
+fn a_snapshot_that_found_no_space_is_repeated_after_the_state_has_shrunk() {
     let Some((_disk, node)) = start(1 << 20) else {
         return;
     };

@@ -497,7 +497,7 @@ fn a_full_disk_is_freed_by_an_early_snapshot() {
     write_through_a_small_volume(false);
 }
 
-/// Only a write that finds no room ends a subscriber's hold.
+/// Only a write that finds no free space ends a subscriber's hold.
 #[test]
 fn a_full_disk_is_freed_although_a_subscriber_holds_the_log() {
     write_through_a_small_volume(true);

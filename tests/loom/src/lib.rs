@@ -19,11 +19,11 @@ mod wake_ups;
 
 #[path = "../../../ringbuf/src"]
 mod of_ringbuf {
+    pub(crate) mod capacity_request;
     pub(crate) mod list;
     pub(crate) mod marks;
     pub(crate) mod ready;
     pub(crate) mod ring_set;
-    pub(crate) mod room_request;
     pub(crate) mod sleeper;
 }
 
@@ -43,7 +43,7 @@ mod request {
     #[path = "../../tests/loom/src/requests.rs"]
     mod models;
 
-    use crate::stand_ins::{driving, failure, latency, park, room, steps};
+    use crate::stand_ins::{driving, failure, latency, park, steps, waiting_tasks};
 }
 
 #[path = "../../../src/flow/links/shared/commit_bound.rs"]

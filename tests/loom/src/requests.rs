@@ -35,16 +35,16 @@ type Outcome = Result<u64, Failure>;
 struct Node {
     table: Arc<Table>,
     reply_stage: RefCell<ReplyStage>,
-    room: usize,
+    capacity: usize,
 }
 
 impl Node {
-    /// With room for one request, the next one has to reuse its slot.
-    fn with_room(room: usize) -> Rc<Self> {
-        Self::new(room, Waker::none())
+    /// With capacity for one request, the next one has to reuse its slot.
+    fn with_capacity(capacity: usize) -> Rc<Self> {
+        Self::new(capacity, Waker::none())
     }
 
-    fn new(room: usize, reply_stage: Waker) -> Rc<Self> {
+    fn new(capacity: usize, reply_stage: Waker) -> Rc<Self> {
         let (sinks, replied) = Sinks::new(SLOTS, reply_stage);
         let table = Table::new(
             HostNumber::next(),
@@ -58,8 +58,8 @@ impl Node {
         let table = Arc::new(table);
         // Loom does not see the `OnceLock` that publishes slots which are made later.
         table.preallocate();
-        if room < SLOTS {
-            table.slots.take(SLOTS - room).unwrap();
+        if capacity < SLOTS {
+            table.slots.take(SLOTS - capacity).unwrap();
         }
         let reply_stage = RefCell::new(ReplyStage {
             table: table.clone(),
@@ -69,7 +69,7 @@ impl Node {
         Rc::new(Self {
             table,
             reply_stage,
-            room,
+            capacity,
         })
     }
 
@@ -122,7 +122,11 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            assert_eq!(self.table.room(), self.room, "all slots are freed");
+            assert_eq!(
+                self.table.free_slots(),
+                self.capacity,
+                "all slots are freed"
+            );
         }
     }
 }
@@ -168,7 +172,7 @@ fn drain(queue: &mut GroupQueue) -> Vec<Outcome> {
 #[test]
 fn a_reply_wakes_the_thread_that_waits() {
     explore([Ok(1)], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, pending) = node.request();
         let answer = move |node: &Node| {
             node.reply(token, 1);
@@ -181,7 +185,7 @@ fn a_reply_wakes_the_thread_that_waits() {
 #[test]
 fn a_timeout_wakes_the_thread_without_the_reply_stage() {
     explore([Err(TimedOut)], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (_, pending) = node.request();
         outcome(race(&node, |_| pending.wait(), Node::expire).0)
     });
@@ -190,7 +194,7 @@ fn a_timeout_wakes_the_thread_without_the_reply_stage() {
 #[test]
 fn a_task_gets_the_reply_or_is_woken() {
     explore([Poll::Pending, Poll::Ready(Ok(1))], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, mut pending) = node.request();
         let woken = Arc::<Flag>::default();
         let waker = woken.clone().into();
@@ -211,7 +215,7 @@ fn a_task_gets_the_reply_or_is_woken() {
 #[test]
 fn a_callback_runs_once_despite_a_late_wake_up_for_its_slot() {
     explore([vec![Ok(2)]], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, first) = node.request();
         node.reply(token, 1);
         let (sender, answers) = mpsc::channel();
@@ -230,7 +234,7 @@ fn a_callback_runs_once_despite_a_late_wake_up_for_its_slot() {
 #[test]
 fn a_reply_races_with_a_drop_and_the_next_request() {
     explore([None, Some(Ok(2))], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, pending) = node.request();
         let reuse = |node: &Node| {
             drop(pending);
@@ -245,7 +249,7 @@ fn a_reply_races_with_a_drop_and_the_next_request() {
 #[test]
 fn a_reply_races_with_a_timeout_and_never_answers_the_next_request() {
     explore([Ok(1), Err(TimedOut)], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, pending) = node.request();
         let reuse = |node: &Node| {
             node.expire();
@@ -264,17 +268,17 @@ fn a_reply_races_with_a_timeout_and_never_answers_the_next_request() {
 #[test]
 fn a_reply_and_a_timeout_free_a_dropped_request_once() {
     explore([1], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, _) = node.request();
         race(&node, Node::expire, move |node| node.reply(token, 1));
-        node.table.room()
+        node.table.free_slots()
     });
 }
 
 #[test]
 fn a_request_that_was_not_sent_is_taken_back_or_expires() {
     explore([None, Some(Err(TimedOut))], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let take_back = |node: &Node| {
             let token = node
                 .table
@@ -289,7 +293,7 @@ fn a_request_that_was_not_sent_is_taken_back_or_expires() {
 #[test]
 fn a_query_is_taken_while_its_read_expires() {
     explore([None, Some(b"query".to_vec())], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, pending) = node.request();
         let ((), query) = race(&node, Node::expire, move |node| {
             let mut query = Vec::new();
@@ -315,7 +319,7 @@ fn reuse_during(node: &Rc<Node>, call: fn(&Table, Token)) -> (Token, Pending) {
 #[test]
 fn the_next_request_does_not_inherit_a_term() {
     explore([Ok(2)], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, next) = reuse_during(&node, |table, token| table.sent(token, 1));
         node.table.fail_dropped_before(2);
         node.reply(token, 2);
@@ -326,7 +330,7 @@ fn the_next_request_does_not_inherit_a_term() {
 #[test]
 fn the_next_request_keeps_its_timeout() {
     explore([Err(TimedOut)], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, next) = reuse_during(&node, Table::clear_deadline);
         node.expire();
         node.reply(token, 2);
@@ -337,7 +341,7 @@ fn the_next_request_keeps_its_timeout() {
 #[test]
 fn a_new_term_drops_only_the_requests_of_earlier_ones() {
     explore([(Ok(1), Ok(2)), (Err(Dropped), Ok(2))], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, pending) = node.request();
         node.table.sent(token, 1);
         let reuse = move |node: &Node| {
@@ -357,7 +361,7 @@ fn a_new_term_drops_only_the_requests_of_earlier_ones() {
 #[test]
 fn a_search_for_expired_requests_loses_no_deadline() {
     explore([DEADLINE_US], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let earlier = node.table.take(Caller::default(), 0, 1, b"").unwrap();
         assert!(node.table.cancel(earlier));
         let ((token, _pending), _) = race(&node, Node::request, |node| node.table.expire(1));
@@ -369,7 +373,7 @@ fn a_search_for_expired_requests_loses_no_deadline() {
 #[test]
 fn a_request_during_the_shutdown_is_answered() {
     explore([Err(Stopped)], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let submit = |node: &Node| {
             let (token, pending) = node.request();
             if node.table.ended() {
@@ -385,7 +389,7 @@ fn a_request_during_the_shutdown_is_answered() {
 #[test]
 fn a_reply_during_the_shutdown_is_delivered_without_the_reply_stage() {
     explore([vec![Ok(1)], vec![Err(Stopped)]], || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         let (token, pending) = node.request();
         let (sender, answers) = mpsc::channel();
         pending.on_complete(move |answer| sender.send(answer).unwrap());
@@ -398,7 +402,7 @@ fn a_reply_during_the_shutdown_is_delivered_without_the_reply_stage() {
 #[test]
 fn two_callers_get_different_slots() {
     explore([(2, 3), (3, 2)], || {
-        let node = Node::with_room(2);
+        let node = Node::with_capacity(2);
         let (one, other) = race(&node, Node::request, Node::request);
         node.expire();
         (one.0.slot(), other.0.slot())
@@ -407,7 +411,7 @@ fn two_callers_get_different_slots() {
 
 /// Returns the answers to commands whose queue is read while they arrive.
 fn drain_during_replies(count: usize) -> Vec<Outcome> {
-    let node = Node::with_room(count);
+    let node = Node::with_capacity(count);
     let (mut queue, notified) = node.queue();
     let first = node.propose_to(queue.id, count as u32);
     let read = move |_: &Node| (drain(&mut queue), queue.arm(), queue);
@@ -436,7 +440,7 @@ fn the_replies_of_a_run_race_with_its_timeout() {
     let either = |index| [Ok(index), Err(TimedOut)];
     let all = either(1).map(|first| either(2).map(|second| vec![first.clone(), second]));
     explore(all.concat(), || {
-        let node = Node::with_room(2);
+        let node = Node::with_capacity(2);
         let (mut queue, _) = node.queue();
         let first = node.propose_to(queue.id, 2);
         race(&node, Node::expire, move |node| node.reply_to_run(first, 2));
@@ -447,7 +451,7 @@ fn the_replies_of_a_run_race_with_its_timeout() {
 #[test]
 fn a_late_reply_to_a_run_never_answers_the_next_run() {
     explore([vec![], vec![Err(TimedOut); 2]], || {
-        let node = Node::with_room(2);
+        let node = Node::with_capacity(2);
         let (mut queue, _) = node.queue();
         let first = node.propose_to(queue.id, 2);
         let reuse = move |node: &Node| {
@@ -468,7 +472,7 @@ fn a_late_reply_to_a_run_never_answers_the_next_run() {
 #[test]
 fn a_request_takes_a_slot_of_a_run_that_is_being_read() {
     explore([None, Some(Err(TimedOut))], || {
-        let node = Node::with_room(2);
+        let node = Node::with_capacity(2);
         let (mut queue, _) = node.queue();
         node.reply_to_run(node.propose_to(queue.id, 2), 2);
         let (next, answers) = race(&node, Node::try_request, move |_| drain(&mut queue));
@@ -481,7 +485,7 @@ fn a_request_takes_a_slot_of_a_run_that_is_being_read() {
 #[test]
 fn the_replies_for_a_dropped_queue_are_freed_and_do_not_reach_the_next_one() {
     fn model(count: usize) -> Vec<Outcome> {
-        let node = Node::with_room(count);
+        let node = Node::with_capacity(count);
         let (queue, _) = node.queue();
         let first = node.propose_to(queue.id, count as u32);
         let replace = |node: &Node| {
@@ -519,7 +523,7 @@ fn a_read_guard_and_a_restore_exclude_each_other() {
         (Some(1), true),
     ];
     explore(outcomes, || {
-        let node = Node::with_room(1);
+        let node = Node::with_capacity(1);
         // Loom takes the first value of an atomic for a Release store, which a SeqCst load may
         // return at any time. These calls write both first values again, with SeqCst.
         let lock = &node.table.restore_lock;

@@ -1,6 +1,6 @@
 //! The other imports of the included files. None orders memory more than its original does.
 
-/// The ring of the reply stage, with room for one answer, so that models also find it full.
+/// The ring of the reply stage, with capacity for one answer, so that models also find it full.
 pub(crate) mod ring {
     use std::sync::{Arc, Mutex};
 
@@ -211,8 +211,8 @@ pub(crate) mod steps {
     }
 }
 
-/// No task waits for room.
-pub(crate) mod room {
+/// No task waits for capacity.
+pub(crate) mod waiting_tasks {
     use crate::Waker;
 
     pub(crate) struct WaitingTasks;

@@ -13,7 +13,7 @@ use loom::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use loom::sync::atomic::{AtomicBool, AtomicUsize, fence};
 use loom::thread;
 
-use crate::of_ringbuf::room_request::RoomRequest;
+use crate::of_ringbuf::capacity_request::CapacityRequest;
 use crate::{Link, List, ReadySet, RingSet, Sleeper, Waker};
 
 /// The counter that writers publish and the reader checks. (It uses std's `Arc`: loom's aborts the
@@ -97,10 +97,10 @@ fn no_wake_up_is_lost_with_one_writer() {
 
 /// The writer needs two free slots, and the reader frees one at a time.
 #[test]
-fn a_writer_that_asks_for_room_is_woken() {
+fn a_writer_that_asks_for_capacity_is_woken() {
     model(|| {
         let sleeper = Sleeper::parking();
-        let (freed, request) = (Published::new(), Arc::new(RoomRequest::default()));
+        let (freed, request) = (Published::new(), Arc::new(CapacityRequest::default()));
         let reader = {
             let (freed, request, waker) = (freed.clone(), request.clone(), sleeper.waker());
             thread::spawn(move || {
@@ -112,11 +112,14 @@ fn a_writer_that_asks_for_room_is_woken() {
                 }
             })
         };
-        let has_room = move || {
+        let has_capacity = move || {
             request.raise();
             freed.get() == 2
         };
-        run_all(move || while sleeper.park(&has_room, None) {}, vec![reader]);
+        run_all(
+            move || while sleeper.park(&has_capacity, None) {},
+            vec![reader],
+        );
     });
 }
 
@@ -281,9 +284,9 @@ fn a_slot_in_a_ring_whose_bit_is_set_is_seen() {
     });
 }
 
-/// A writer that waits for room and a reader that waits for slots, each with its own sleeper.
+/// A writer that waits for capacity and a reader that waits for slots, each with its own sleeper.
 #[test]
-fn a_writer_without_room_and_a_reader_without_slots_wake_each_other() {
+fn a_writer_without_capacity_and_a_reader_without_slots_wake_each_other() {
     model(|| {
         let (reader, writer) = (Sleeper::parking(), Sleeper::parking());
         let (sent, freed) = (Published::new(), Published::new());

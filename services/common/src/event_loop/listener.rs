@@ -1,4 +1,4 @@
-//! Accepts clients, and rejects those for which there is no room.
+//! Accepts clients, and rejects those for which there is no capacity.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -146,7 +146,7 @@ impl Acceptor {
         }
         for count in 0..MAX_ACCEPTS_PER_TURN {
             match listener.accept() {
-                Ok((mut stream, peer)) if service.has_room_for(peer) => {
+                Ok((mut stream, peer)) if service.has_capacity_for(peer) => {
                     match register(&mut stream, service.slots().next_slot(), registry) {
                         Ok(()) => {
                             let connection = service.accepted(listener.socket_of(stream, peer), at);

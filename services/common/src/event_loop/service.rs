@@ -37,7 +37,7 @@ pub trait Service {
     fn sleep(&mut self, timeout: Duration, sleep: impl FnOnce(Duration));
 
     /// Whether the limits allow a further client from this address.
-    fn has_room_for(&self, peer: SocketAddr) -> bool;
+    fn has_capacity_for(&self, peer: SocketAddr) -> bool;
 
     /// Records that a client was rejected, because of the limits or for lack of a descriptor.
     fn rejected(&mut self, peer: SocketAddr);

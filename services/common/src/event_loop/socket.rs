@@ -126,7 +126,7 @@ impl Socket {
     }
 
     /// Sends until the socket is full. Returns whether everything is sent; if not, an event follows
-    /// when there is room.
+    /// when there is free space.
     ///
     /// # Errors
     /// The connection has failed.

@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 struct Shared {
     stop: AtomicBool,
     has_fault: AtomicBool,
-    /// Input waits, as if the node had no room for it.
+    /// Input waits, as if the node had no capacity for it.
     is_busy: AtomicBool,
     /// The loop waits before its next sleep, and says so.
     is_held: AtomicBool,
@@ -74,7 +74,7 @@ impl<const CHECK_MS: u64> Service for Echo<CHECK_MS> {
         sleep(timeout);
     }
 
-    fn has_room_for(&self, _: SocketAddr) -> bool {
+    fn has_capacity_for(&self, _: SocketAddr) -> bool {
         self.slots.len() < self.max_clients
     }
 

@@ -37,7 +37,7 @@ const CHANGE_BYTES: usize = 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
     limits: BTreeMap<u32, Limit>,
-    /// The room for a state that is older than its quota: its size at the first limit, and a
+    /// The allowance for a state that is older than its quota: its size at the first limit, and a
     /// quarter more. A default limit rises to that, so an upgrade stops no cluster that has worked.
     inherited_bytes: u64,
     /// The lowest limit and its node. It follows from the other fields.

@@ -33,7 +33,7 @@ fn the_lowest_limit_of_the_members_is_the_quota() {
 }
 
 #[test]
-fn a_default_leaves_room_for_a_state_that_is_older_than_its_quota() {
+fn a_default_leaves_capacity_for_a_state_that_is_older_than_its_quota() {
     let default = Limit::for_memory(1064 * MIB, 4);
     for (used, limit, expected) in [
         (0, default, 250),
@@ -45,7 +45,7 @@ fn a_default_leaves_room_for_a_state_that_is_older_than_its_quota() {
         let mut quota = Quota::default();
         quota.apply(set(1, limit), used * MIB);
         assert_eq!(quota.bytes(), Some(expected * MIB), "{used} MiB");
-        // Later growth earns no further room.
+        // Later growth earns no further allowance.
         quota.apply(set(1, limit), 2000 * MIB);
         quota.apply(set(2, limit), 2000 * MIB);
         assert_eq!(quota.bytes(), Some(expected * MIB), "{used} MiB");

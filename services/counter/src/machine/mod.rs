@@ -320,11 +320,11 @@ impl Counters {
         if keys.all(|key| self.keyspace.get(key).is_some()) {
             return Ok(());
         }
-        self.make_room()
+        self.reclaim_capacity()
     }
 
     /// Fails if the quota is full even after a sweep.
-    fn make_room(&mut self) -> Result<(), Exceeded> {
+    fn reclaim_capacity(&mut self) -> Result<(), Exceeded> {
         self.quota.check(self.keyspace.size_bytes()).or_else(|_| {
             self.keyspace.sweep(SWEEP_BYTES);
             self.quota.check(self.keyspace.size_bytes())

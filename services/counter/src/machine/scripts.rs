@@ -180,10 +180,10 @@ impl Counters {
                 _ => {}
             }
         }
-        if !loads.is_empty() && !self.library.has_room(&loads, is_flushed) {
+        if !loads.is_empty() && !self.library.has_capacity(&loads, is_flushed) {
             return decision.push(answer::TOO_MANY_SCRIPTS);
         }
-        if creates_key && let Err(exceeded) = self.make_room() {
+        if creates_key && let Err(exceeded) = self.reclaim_capacity() {
             return write_out_of_memory(decision, exceeded);
         }
         for operation in operations {

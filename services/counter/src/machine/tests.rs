@@ -322,15 +322,15 @@ fn a_full_quota_refuses_exactly_the_entries_that_create_a_key() {
 }
 
 #[test]
-fn a_deletion_an_expiry_or_a_higher_limit_makes_room() {
+fn a_deletion_an_expiry_or_a_higher_limit_frees_capacity() {
     let ways: [fn(&mut Node); 3] = [
         |node| _ = node.run("del a"),
         |node| node.wait_ms(51),
         |node| _ = node.apply(&limit_of(1, 3 * 65)),
     ];
-    for make_room in ways {
+    for reclaim_capacity in ways {
         let mut node = full_node();
-        make_room(&mut node);
+        reclaim_capacity(&mut node);
         assert_eq!(node.run("incr c"), ":1");
         assert!(node.run("incr d").starts_with("-OOM "));
     }

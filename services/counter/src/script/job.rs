@@ -146,13 +146,13 @@ impl Job {
             && exceeded != Some(Limit::Keys)
             && (!missed.listings.is_empty()
                 || !missed.is_empty() && self.refetches < MAX_REFETCHES);
-        let has_room = entry.len() + overlay.read_write_set_bytes() <= MAX_ENTRY_BYTES;
+        let has_capacity = entry.len() + overlay.read_write_set_bytes() <= MAX_ENTRY_BYTES;
         if !can_learn {
             self.learned = Some(Box::new(missed.clone()));
         }
         self.refetches = if must_fetch { self.refetches + 1 } else { 0 };
         self.is_slow |= is_too_slow;
-        if is_too_slow || must_fetch || exceeded.is_none() && !has_room {
+        if is_too_slow || must_fetch || exceeded.is_none() && !has_capacity {
             overlay.roll_back();
             return false;
         }

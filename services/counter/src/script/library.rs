@@ -1,8 +1,8 @@
 //! The stored scripts, a part of the replicated state. The state machine never runs them.
 //!
 //! A script of `SCRIPT LOAD` stays until `SCRIPT FLUSH`. One that only `EVAL` has sent is *cached*,
-//! and the oldest of those make room for new ones. Replies depend on the limits: other ones need a
-//! new version of the commands.
+//! and the oldest of those free up capacity for new ones. Replies depend on the limits: other ones
+//! need a new version of the commands.
 //!
 //! ```text
 //! loaded, by name ‖ cached, oldest first
@@ -59,7 +59,7 @@ impl Library {
     }
 
     /// Whether all these scripts can be loaded, also after a flush.
-    pub fn has_room(&self, scripts: &BTreeMap<Sha, usize>, is_flushed: bool) -> bool {
+    pub fn has_capacity(&self, scripts: &BTreeMap<Sha, usize>, is_flushed: bool) -> bool {
         let empty = Shelf::default();
         let shelf = if is_flushed { &empty } else { &self.loaded };
         let new = (scripts.iter()).filter(|(sha, _)| !shelf.sources.contains_key(*sha));

@@ -163,7 +163,7 @@ impl Service for Server {
         self.completions.sleep(|| sleep(timeout));
     }
 
-    fn has_room_for(&self, _: SocketAddr) -> bool {
+    fn has_capacity_for(&self, _: SocketAddr) -> bool {
         self.slots.len() < self.limits.max_clients
     }
 
@@ -209,12 +209,12 @@ impl Service for Server {
                 );
                 return Ok(false);
             }
-            if blocked || !connection.socket.is_readable() || !connection.has_room() {
+            if blocked || !connection.socket.is_readable() || !connection.has_capacity() {
                 break blocked;
             }
             connection.socket.read(&mut turn.buffer)?;
         };
-        let was_full = !connection.has_room();
+        let was_full = !connection.has_capacity();
         let unsent = connection.socket.unsent();
         let all_written = connection.socket.write()?;
         if connection.share.is_heavy(turn.now)
@@ -222,10 +222,11 @@ impl Service for Server {
         {
             connection.share.restart_pause(Instant::now());
         }
-        // No event reports input that was left in the socket or the buffer while there was no room.
+        // No event reports input that was left in the socket or the buffer while there was no
+        // capacity.
         let socket = &connection.socket;
         let has_more = socket.is_readable() || socket.begin < socket.input.len();
-        if was_full && has_more && connection.has_room() {
+        if was_full && has_more && connection.has_capacity() {
             self.slots.mark_ready(index);
         }
         connection.shrink();
@@ -457,7 +458,7 @@ impl Server {
                 deny(connection);
                 return true;
             }
-            if !connection.has_room() {
+            if !connection.has_capacity() {
                 return false;
             }
             if self.local_replies == LOCAL_REPLIES_PER_TURN || self.work >= TURN_WORK {

@@ -109,7 +109,7 @@ impl Encodings {
             md5: content.md5.to_string(),
             modified_ms: selected.modified_ms(),
         };
-        // With room for the escapes of usual text.
+        // With space for the escapes of usual text.
         let wanted = Wanted {
             revision: 0,
             expected_bytes: content.text.len() / 4 * 5,

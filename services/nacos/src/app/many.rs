@@ -3,7 +3,7 @@
 use ringraft::Node;
 use ringraft::error::{ProposeError, RequestError};
 
-/// The most changes in flight. The requests of other clients need room, too.
+/// The most changes in flight. The requests of other clients need capacity, too.
 const WINDOW: usize = 256;
 
 /// The reply to a command, or why there is none.

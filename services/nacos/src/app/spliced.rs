@@ -55,7 +55,7 @@ impl Spliced {
             assert!(self.shared.is_none(), "a message shares only one part");
             self.shared = Some((encoded, self.own.len()));
         } else {
-            // With room for the fields that follow.
+            // With space for the fields that follow.
             self.own.reserve(encoded.json.len() + USUAL_BYTES / 4);
             self.own.extend_from_slice(&encoded.json);
         }

@@ -345,9 +345,9 @@ impl Subscribers {
                         watched.pushed = Some(now);
                     }
                     let number = all.last;
-                    let has_room = datagrams.len() < MAX_LISTS;
+                    let has_capacity = datagrams.len() < MAX_LISTS;
                     let datagram = datagrams.entry(&subscriber.request).or_insert_with(|| {
-                        has_room.then(|| {
+                        has_capacity.then(|| {
                             encode(&subscriber.request, state, cache_millis, now_ms, number)
                         })?
                     });

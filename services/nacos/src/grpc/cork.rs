@@ -138,7 +138,7 @@ mod tests {
     /// Records each write, and takes only so many more bytes.
     struct Socket {
         writes: Vec<Vec<u8>>,
-        room: usize,
+        free_space: usize,
     }
 
     impl AsyncWrite for Socket {
@@ -147,11 +147,11 @@ mod tests {
             _: &mut Context<'_>,
             bytes: &[u8],
         ) -> Poll<io::Result<usize>> {
-            let count = bytes.len().min(self.room);
+            let count = bytes.len().min(self.free_space);
             if count == 0 {
                 return Poll::Pending;
             }
-            self.room -= count;
+            self.free_space -= count;
             self.writes.push(bytes[..count].to_vec());
             Poll::Ready(Ok(count))
         }
@@ -165,12 +165,12 @@ mod tests {
         }
     }
 
-    /// The writes of a socket that has this room before each poll of a task. The task flushes after
-    /// each part.
-    fn writes(parts: &[Vec<u8>], room: usize) -> Vec<Vec<u8>> {
+    /// The writes of a socket that has this much free space before each poll of a task. The task
+    /// flushes after each part.
+    fn writes(parts: &[Vec<u8>], free_space: usize) -> Vec<Vec<u8>> {
         let cork = Cork::new(Socket {
             writes: Vec::new(),
-            room,
+            free_space,
         });
         let task = pin!(async {
             for mut part in parts.iter().map(Vec::as_slice) {
@@ -194,7 +194,7 @@ mod tests {
             );
             let mut own = cork.lock();
             assert!(own.held.len() <= MAX_HELD);
-            own.socket.room = room;
+            own.socket.free_space = free_space;
         }
         std::mem::take(&mut cork.lock().socket.writes)
     }

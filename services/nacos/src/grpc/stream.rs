@@ -172,7 +172,7 @@ async fn push(
             let _ = timeout_at(until.into(), connection.wake.notified()).await;
             continue;
         };
-        // Boxed, so that an idle connection does not keep room for it.
+        // Boxed, so that an idle connection reserves no space for it.
         Box::pin(deliver(app, connection, budget, stream, id, &push)).await?;
         tokio::task::consume_budget().await;
     }

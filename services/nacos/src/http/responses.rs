@@ -155,7 +155,7 @@ impl App {
 /// An answer in JSON, which is charged as it grows.
 ///
 /// # Errors
-/// The memory budget has no room for the answer now.
+/// The memory budget has no capacity for the answer now.
 pub(crate) fn json(value: &impl Serialize) -> Result<Response, Refusal> {
     let mut held = Held::new(Vec::with_capacity(256));
     if let Err(error) = serde_json::to_writer(&mut held, value) {
@@ -183,7 +183,7 @@ fn as_json(body: Body) -> Response {
 /// The body of an answer. A long one is charged until its client has it.
 ///
 /// # Errors
-/// The memory budget has no room for the answer now.
+/// The memory budget has no capacity for the answer now.
 pub(crate) fn body(bytes: Vec<u8>) -> Result<Body, Refusal> {
     Held::new(bytes).into_bytes().map(Body::from)
 }

@@ -30,8 +30,8 @@ pub(crate) use self::protection::read_login_switches;
 pub(crate) use self::sources::letters;
 pub use self::token_key::TokenKey;
 
-/// How long a change waits for a leader and for room, with the default election timeout. Clients
-/// give up after a few seconds more.
+/// How long a change waits for a leader and for capacity, with the default election timeout.
+/// Clients give up after a few seconds more.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The host by which the list names this server. The first of these counts.

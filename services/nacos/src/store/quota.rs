@@ -1,7 +1,7 @@
 //! The size of the state, and the changes that its quota refuses (`common::quota`).
 //!
 //! At the quota, a change is tried on a clone of the state, and is refused if the clone has grown.
-//! So no rule has to foresee the effect of a change, and a state with room pays one comparison.
+//! So no rule has to foresee the effect of a change, and a state with capacity pays one comparison.
 
 use common::quota::Exceeded;
 
@@ -23,7 +23,7 @@ const RESERVE_DIVISOR: u64 = 8;
 const ENTRY_BYTES: u64 = 1 << 10;
 
 /// The part of the memory that a change may fill.
-enum Room {
+enum Allowance {
     Quota,
     QuotaAndReserve,
     Unlimited,
@@ -54,14 +54,14 @@ impl State {
         let Err(exceeded) = settings.quota.check(bytes) else {
             return Ok(());
         };
-        let has_room = match room(change) {
-            Room::Quota => false,
-            Room::QuotaAndReserve => {
+        let has_capacity = match allowance(change) {
+            Allowance::Quota => false,
+            Allowance::QuotaAndReserve => {
                 bytes - exceeded.quota_bytes < exceeded.quota_bytes / RESERVE_DIVISOR
             }
-            Room::Unlimited => true,
+            Allowance::Unlimited => true,
         };
-        if has_room || self.clone().bytes_after(change.clone(), time_ms) <= bytes {
+        if has_capacity || self.clone().bytes_after(change.clone(), time_ms) <= bytes {
             Ok(())
         } else {
             Err(exceeded)
@@ -102,7 +102,7 @@ impl State {
 
 /// Removals are unlimited, although some leave a short note. So are the decisions of the leader,
 /// and the changes that an administrator needs to log in.
-fn room(change: &Change) -> Room {
+fn allowance(change: &Change) -> Allowance {
     use naming::Change as Naming;
     match change {
         Change::Naming(change) | Change::NamingIf(NamingIf { change, .. }) => match change {
@@ -111,23 +111,23 @@ fn room(change: &Change) -> Room {
             | Naming::Expire(_)
             | Naming::ExpireIncarnation(_)
             | Naming::Release(_)
-            | Naming::SetHealth(_) => Room::Unlimited,
-            Naming::RegisterByConnection(it) if it.claims.is_empty() => Room::Unlimited,
+            | Naming::SetHealth(_) => Allowance::Unlimited,
+            Naming::RegisterByConnection(it) if it.claims.is_empty() => Allowance::Unlimited,
             Naming::Register { instance, .. } | Naming::Replace { instance, .. }
                 if instance.is_ephemeral =>
             {
-                Room::QuotaAndReserve
+                Allowance::QuotaAndReserve
             }
             // An operator may have to take an instance out of service.
             Naming::RegisterByConnection(_) | Naming::Update { .. } | Naming::Edit { .. } => {
-                Room::QuotaAndReserve
+                Allowance::QuotaAndReserve
             }
-            _ => Room::Quota,
+            _ => Allowance::Quota,
         },
-        Change::Lock(locks::Change::Acquire { .. }) => Room::QuotaAndReserve,
+        Change::Lock(locks::Change::Acquire { .. }) => Allowance::QuotaAndReserve,
         Change::Config(config::Change::Remove { .. } | config::Change::RemoveIds { .. })
         | Change::Datum(raftcore::Change::Delete { .. })
-        | Change::Access(access::Change::AddAdmin(_)) => Room::Unlimited,
-        _ => Room::Quota,
+        | Change::Access(access::Change::AddAdmin(_)) => Allowance::Unlimited,
+        _ => Allowance::Quota,
     }
 }

@@ -80,16 +80,17 @@ enum Outcome {
 }
 
 impl Checks {
-    /// The checks whose time has come, as far as there is room. The longest overdue go first.
+    /// The checks whose time has come, as far as there is free capacity. The longest overdue go
+    /// first.
     fn due(&mut self, state: &State, now: Instant) -> Vec<Job> {
         self.follow(state, now);
         if !state.switches.health_check_enabled {
             return Vec::new();
         }
-        let room = MAX_CHECKS - self.running;
+        let free_capacity = MAX_CHECKS - self.running;
         let mut due = Vec::new();
         for _ in 0..MAX_STEP {
-            if due.len() == room {
+            if due.len() == free_capacity {
                 break;
             }
             let Some(registration) = self.schedule.take(now) else {

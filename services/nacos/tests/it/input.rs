@@ -106,7 +106,7 @@ fn a_content_beyond_the_limit_is_refused_and_the_longest_one_is_not() {
 }
 
 #[test]
-fn clients_that_do_not_finish_their_bodies_leave_room_for_others() {
+fn clients_that_do_not_finish_their_bodies_leave_capacity_for_others() {
     let servers = Servers::start(1);
     let head = format!(
         "POST /nacos/v1/{CONFIGS} HTTP/1.1\r\nhost: x\r\ncontent-type: application/x-www-form-urlencoded\r\ncontent-length: "

@@ -126,7 +126,7 @@ fn a_full_cluster_refuses_growth_and_does_all_else() {
 /// The limit is a little above what the allocator would reserve at once.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_log_has_room_under_a_limit_of_address_space() {
+fn the_log_fits_under_a_limit_of_address_space() {
     let mut servers = Servers::prepare(1);
     servers.address_space = Some(1_170 << 20);
     servers.restart(0);

@@ -116,7 +116,7 @@ impl<'a> Pipeline<'a> {
         PollFd::new(self.stream, flags)
     }
 
-    /// Encodes the requests for which there is room.
+    /// Encodes the requests for which there is free capacity.
     fn fill(&mut self, args: &Args) {
         let mut now = None;
         while self.in_flight.len() < args.in_flight && self.sent_count < args.requests {

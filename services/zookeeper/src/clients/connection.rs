@@ -129,7 +129,7 @@ pub(crate) struct Connection {
     pub(crate) is_blocked: bool,
     /// Nothing more is read, and the connection is closed when all is sent.
     pub(crate) is_closing: bool,
-    /// Its next request is `closeSession`, which waits for earlier ones or for room.
+    /// Its next request is `closeSession`, which waits for earlier ones or for capacity.
     pub(crate) has_waiting_close: bool,
     /// The connection is closed at once: bytes that the socket does not take are lost.
     pub(crate) is_cut: bool,
@@ -270,7 +270,7 @@ impl Connection {
         (self.latency, self.last, self.last_xid) = (Latency::default(), None, -1);
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.pending.len() < MAX_PENDING && self.pending_bytes < MAX_PENDING_BYTES
     }
 

@@ -8,8 +8,8 @@ pub(crate) struct Lane {
     pub(super) bytes: Vec<u8>,
     /// The lane waits for its turn in a batch, or is in flight.
     pub(crate) is_scheduled: bool,
-    /// The room in which the answer to the first query did not fit, or 0.
-    pub(crate) lacked_room: usize,
+    /// The capacity in which the answer to the first query did not fit, or 0.
+    pub(crate) lacked_capacity: usize,
 }
 
 impl Lane {

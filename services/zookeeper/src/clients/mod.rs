@@ -224,7 +224,7 @@ impl Clients {
         id: ConnectionId,
         count: usize,
         end: End,
-        room: usize,
+        capacity: usize,
         in_flight: Range<Instant>,
     ) -> bool {
         if end == End::WatchRefused {
@@ -236,7 +236,7 @@ impl Clients {
         self.slots.mark_ready(at);
         let connection = self.slots.get_mut(at).expect("it was found above");
         connection.settle_output();
-        if matches!(end, End::Heavy | End::NoRoom) {
+        if matches!(end, End::Heavy | End::NoCapacity) {
             let share = match connection.phase {
                 Phase::New => &mut self.operators,
                 _ => &mut connection.share,
@@ -252,7 +252,7 @@ impl Clients {
             && self.memory.has_window(connection.socket.unsent());
         let lane = &mut connection.lane;
         lane.remove(count);
-        lane.lacked_room = if end == End::NoRoom { room } else { 0 };
+        lane.lacked_capacity = if end == End::NoCapacity { capacity } else { 0 };
         lane.is_scheduled = goes_on && !lane.is_empty();
         lane.is_scheduled
     }
@@ -266,8 +266,9 @@ impl Clients {
         let mut longest = 0;
         for connection in self.slots.connections_mut() {
             let account = &mut connection.account;
-            let lacks_room = connection.lane.lacked_room > 0 && connection.lane.is_scheduled;
-            let is_starved = std::mem::take(&mut account.is_starved) || lacks_room;
+            let lacks_capacity =
+                connection.lane.lacked_capacity > 0 && connection.lane.is_scheduled;
+            let is_starved = std::mem::take(&mut account.is_starved) || lacks_capacity;
             account.starved_checks = if is_starved {
                 account.starved_checks + 1
             } else {
@@ -290,8 +291,8 @@ impl Clients {
         }
     }
 
-    /// Releases spare memory. Also writes to full sockets: the system reports room in one only when
-    /// there is much, and a client that reads slowly would seem dead until then.
+    /// Releases spare memory. Also writes to full sockets: the system reports free space in one
+    /// only when there is much, and a client that reads slowly would seem dead until then.
     pub(crate) fn sweep(&mut self) {
         self.attempts.sweep(Instant::now());
         for connection in self.slots.connections_mut() {

@@ -256,7 +256,7 @@ impl Setup {
         self.settings.client_memory.unwrap_or(default)
     }
 
-    /// Less would leave no room for the longest request beside the watches.
+    /// Less would leave no memory for the longest request beside the watches.
     fn min_client_memory(&self) -> usize {
         32 * self.config.longest_request().max(1 << 20)
     }

@@ -134,7 +134,7 @@ fn with_node(change: impl FnOnce(&mut Node)) -> Result<Data, String> {
 }
 
 #[test]
-fn a_state_without_room_for_further_zxids_is_refused() {
+fn a_state_without_capacity_for_further_zxids_is_refused() {
     assert_says(
         with_node(|node| node.mzxid = i64::MAX - 5),
         &["/a", "no room"],

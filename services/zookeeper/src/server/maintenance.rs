@@ -83,7 +83,10 @@ impl Server {
 
     /// Proposes a command of the servers themselves. If it fails, they try again later.
     fn propose_own(&mut self, command: &Command<'_>) {
-        if self.outbox.make_room(&self.node, self.completions.id()) {
+        if self
+            .outbox
+            .reclaim_capacity(&self.node, self.completions.id())
+        {
             self.outbox.push(IGNORED, |out| command.write(out));
         }
     }

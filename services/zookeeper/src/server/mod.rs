@@ -130,7 +130,7 @@ pub(crate) struct Server {
 /// The result of an attempt to take a packet.
 enum Taken {
     Yes,
-    /// The packet waits for earlier requests, or for room.
+    /// The packet waits for earlier requests, or for capacity.
     Later,
 }
 
@@ -283,7 +283,7 @@ impl Service for Server {
             self.take_outcome(id, outcome);
             count += 1;
         }
-        // The answers have made room.
+        // The answers have freed capacity.
         self.submit(now);
         count
     }
@@ -296,7 +296,7 @@ impl Service for Server {
         self.completions.sleep(|| sleep(timeout));
     }
 
-    fn has_room_for(&self, peer: SocketAddr) -> bool {
+    fn has_capacity_for(&self, peer: SocketAddr) -> bool {
         self.at_limit(peer).is_none() && self.clients.len() < MAX_CLIENTS
     }
 

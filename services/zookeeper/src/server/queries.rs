@@ -18,15 +18,15 @@ use ringraft::error::{ReadError, RequestError};
 use crate::clients::Clients;
 use crate::clients::lane::Lane;
 use crate::protocol::jute::{Input, Output};
-use crate::store::answer::Room;
+use crate::store::answer::AnswerCapacity;
 use crate::store::query::Query;
 use crate::store::query_batch::{self, End, Outcome};
 use crate::store::watches::ConnectionId;
 
 /// The queries of a batch take no more, unless it has only one.
 const MAX_BATCH_BYTES: usize = 128 << 10;
-/// The room for an answer while the budget is exhausted.
-const MIN_ROOM_BYTES: usize = 4 << 10;
+/// The capacity for an answer while the budget is exhausted.
+const MIN_CAPACITY_BYTES: usize = 4 << 10;
 /// Stands for the server's own lane. No connection has this id.
 const OWN: ConnectionId = ConnectionId::MAX;
 
@@ -38,8 +38,8 @@ pub(super) struct QueryQueue {
     /// When the batch in flight was made.
     sent: Instant,
     own: Lane,
-    /// The room for an answer in the batch in flight, and the charge for all its answers.
-    room: usize,
+    /// The capacity for an answer in the batch in flight, and the charge for all its answers.
+    capacity: usize,
     charge: Charge,
 }
 
@@ -50,7 +50,7 @@ impl QueryQueue {
             in_flight: Vec::new(),
             sent: Instant::now(),
             own: Lane::default(),
-            room: 0,
+            capacity: 0,
             charge: budget.empty_charge(),
         }
     }
@@ -86,7 +86,7 @@ impl QueryQueue {
             return None;
         }
         buffer.clear();
-        query_batch::begin(buffer, self.charge_room(clients.memory.max_reply_bytes));
+        query_batch::begin(buffer, self.charge_capacity(clients.memory.max_reply_bytes));
         if !self.own.is_empty() {
             buffer.buffer(Some(self.own.front(MAX_BATCH_BYTES)));
             self.in_flight.push(OWN);
@@ -95,7 +95,7 @@ impl QueryQueue {
             let Some((_, connection)) = clients.get(id) else {
                 continue;
             };
-            if connection.lane.lacked_room >= self.room {
+            if connection.lane.lacked_capacity >= self.capacity {
                 connection.lane.is_scheduled = false;
                 connection.account.is_starved = true;
                 clients.has_starved = true;
@@ -151,7 +151,7 @@ impl QueryQueue {
             if id == OWN {
                 // A node that fails every read must not get the same batch forever.
                 self.own.remove(count.max(1));
-            } else if clients.end_turn(id, count, end, self.room, self.sent..now) {
+            } else if clients.end_turn(id, count, end, self.capacity, self.sent..now) {
                 self.turns.push_back(id);
             }
         }
@@ -163,19 +163,19 @@ impl QueryQueue {
     }
 
     /// Charges the longest answer, or what the budget has left.
-    fn charge_room(&mut self, limit: usize) -> Room {
-        self.room = limit;
+    fn charge_capacity(&mut self, limit: usize) -> AnswerCapacity {
+        self.capacity = limit;
         while self
             .charge
-            .resize(query_batch::max_reply_bytes(self.room))
+            .resize(query_batch::max_reply_bytes(self.capacity))
             .is_err()
-            && self.room / 2 >= MIN_ROOM_BYTES
+            && self.capacity / 2 >= MIN_CAPACITY_BYTES
         {
-            self.room /= 2;
+            self.capacity /= 2;
         }
-        Room {
-            bytes: self.room,
-            is_limit: self.room == limit,
+        AnswerCapacity {
+            bytes: self.capacity,
+            is_limit: self.capacity == limit,
         }
     }
 }

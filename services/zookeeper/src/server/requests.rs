@@ -99,7 +99,7 @@ impl Server {
         let Some(packet) = rest.get(..len) else {
             return Ok((0, Taken::Yes));
         };
-        let waits = !connection.has_room()
+        let waits = !connection.has_capacity()
             || connection.awaits_worker
             || matches!(connection.phase, Phase::Connecting { .. })
             || !self.clients.memory.has_window(connection.socket.unsent())
@@ -382,7 +382,10 @@ impl Server {
         {
             return Taken::Later;
         }
-        if !self.outbox.make_room(&self.node, self.completions.id()) {
+        if !self
+            .outbox
+            .reclaim_capacity(&self.node, self.completions.id())
+        {
             self.clients.slots.retry_later(at);
             return Taken::Later;
         }

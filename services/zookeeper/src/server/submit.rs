@@ -16,7 +16,7 @@ use crate::store::command::Command;
 const RESUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Server {
-    /// Submits the requests of a connection that are due, as far as the node has room.
+    /// Submits the requests of a connection that are due, as far as the node has capacity.
     pub(super) fn submit_backlog(&mut self, connection: &mut Connection, at: usize) {
         while !connection.is_cut
             && let Some(request) = connection.backlog.due()
@@ -67,7 +67,7 @@ impl Server {
         if kind == Pending::Sync {
             self.node
                 .read_to(queue, tag, request, Consistency::Linearizable)?;
-        } else if self.outbox.make_room(&self.node, queue) {
+        } else if self.outbox.reclaim_capacity(&self.node, queue) {
             self.outbox.push(tag, |out| out.extend_from_slice(request));
         } else {
             return Err(ProposeError::Busy.into());

@@ -57,7 +57,8 @@ impl Server {
                 self.clients.slots.mark_ready(at);
             }
             let lane = &connection.lane;
-            let waits = lane.is_empty() || lane.is_scheduled || is_starved && lane.lacked_room > 0;
+            let waits =
+                lane.is_empty() || lane.is_scheduled || is_starved && lane.lacked_capacity > 0;
             if !waits && !self.clients.pauses(connection, at, self.now) {
                 self.queries
                     .schedule(self.clients.id(at), &mut connection.lane);

@@ -23,13 +23,13 @@ pub(crate) fn is_heavy(copied_bytes: usize, other_work: usize) -> bool {
 
 /// The length that an answer may have.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
+pub(crate) struct AnswerCapacity {
     pub(crate) bytes: usize,
     /// The server never has more, so a longer answer is an error. Otherwise its query waits.
     pub(crate) is_limit: bool,
 }
 
-impl Room {
+impl AnswerCapacity {
     /// For `sync` and the server's own queries.
     pub(crate) const UNLIMITED: Self = Self {
         bytes: usize::MAX,
@@ -42,7 +42,7 @@ pub(crate) struct Answer<'a> {
     begin: usize,
     /// Includes the bytes that were only counted.
     len: usize,
-    room: Room,
+    capacity: AnswerCapacity,
     /// Bytes are only counted.
     pub(crate) is_measuring: bool,
     /// The work apart from the length.
@@ -52,12 +52,12 @@ pub(crate) struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    pub(crate) fn new(out: &'a mut Vec<u8>, room: Room) -> Self {
+    pub(crate) fn new(out: &'a mut Vec<u8>, capacity: AnswerCapacity) -> Self {
         Self {
             begin: out.len(),
             out,
             len: 0,
-            room,
+            capacity,
             is_measuring: false,
             work: 0,
             lacks_watch: false,
@@ -68,17 +68,18 @@ impl<'a> Answer<'a> {
         self.len
     }
 
-    /// Whether the answer is within its room. A query whose answer is not must have no effect.
+    /// Whether the answer is within its capacity. A query whose answer is not must have no effect.
     pub(crate) fn fits(&self) -> bool {
-        self.len <= self.room.bytes
+        self.len <= self.capacity.bytes
     }
 
-    /// Empties an answer that will never fit, to make room for an error. Returns the limit then.
+    /// Empties an answer that will never fit, to free up capacity for an error. Returns the limit
+    /// then.
     pub(crate) fn give_up(&mut self) -> Option<usize> {
-        (!self.fits() && self.room.is_limit).then(|| {
+        (!self.fits() && self.capacity.is_limit).then(|| {
             self.work += self.len;
             self.truncate(0);
-            self.room.bytes
+            self.capacity.bytes
         })
     }
 

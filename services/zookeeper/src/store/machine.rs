@@ -13,7 +13,7 @@ use crate::protocol::jute::{Input, Output, frame};
 use crate::protocol::reconfiguration::Configured;
 use crate::protocol::records::{Code, Edition, op, reply_header};
 use crate::protocol::update::Update;
-use crate::store::answer::{Answer, Room};
+use crate::store::answer::{Answer, AnswerCapacity};
 use crate::store::audit;
 use crate::store::command::{Command, Policy, Reply, Request};
 use crate::store::notifications::{News, Shared};
@@ -429,7 +429,7 @@ impl StateMachine for Machine {
             Ok(batch) if batch.operation == BATCH => {
                 query_batch::answer(batch.body, reply, |query, out| self.answer(query, out));
             }
-            _ => self.answer(query, &mut Answer::new(reply, Room::UNLIMITED)),
+            _ => self.answer(query, &mut Answer::new(reply, AnswerCapacity::UNLIMITED)),
         }
     }
 

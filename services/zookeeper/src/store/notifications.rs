@@ -29,7 +29,7 @@ pub(crate) enum News {
         readers: Arc<AccessList>,
         charge: Charge,
     },
-    /// The budget had no room for an event of this connection, which has lost its watches.
+    /// The budget had no capacity for an event of this connection, which has lost its watches.
     EventLost { to: ConnectionId },
     /// A session was opened, or connected anew. `connection` counts its connections.
     Connected {

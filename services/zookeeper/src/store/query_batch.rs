@@ -1,14 +1,14 @@
 //! A query batch is one read of the node that carries the queries of many clients
 //! (`server/queries.rs`).
 //!
-//! The body of a batch has the room for an answer, and a buffer for each connection, which has a
-//! buffer for each query. The reply has the outcomes for the first connections, at least for one:
+//! The body of a batch has the capacity for an answer, and a buffer for each connection, which has
+//! a buffer for each query. The reply has the outcomes for the first connections, at least for one:
 //! those of its first queries, and an [`End`]. The other queries have had no effect.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::protocol::jute::{Input, Output, frame};
-use crate::store::answer::{Answer, Room, TURN_WORK, is_heavy};
+use crate::store::answer::{Answer, AnswerCapacity, TURN_WORK, is_heavy};
 use crate::store::query::{BATCH, Query};
 
 /// A batch ends with the answer that reaches this much work. No command is applied while it is
@@ -31,8 +31,8 @@ pub(crate) enum End {
     Done = -2,
     /// The last query was heavy.
     Heavy = -3,
-    /// The next answer needs more room.
-    NoRoom = -4,
+    /// The next answer needs more capacity.
+    NoCapacity = -4,
     /// A limit has refused a watch of the next query, which may have set others.
     WatchRefused = -5,
 }
@@ -42,7 +42,7 @@ impl<'a> Outcome<'a> {
         match input.int().ok()? {
             len @ 0.. => input.take(len as usize).ok().map(Self::Answered),
             PANICKED => Some(Self::Panicked),
-            end => [End::Done, End::Heavy, End::NoRoom, End::WatchRefused]
+            end => [End::Done, End::Heavy, End::NoCapacity, End::WatchRefused]
                 .into_iter()
                 .find(|it| *it as i32 == end)
                 .map(Self::End),
@@ -50,16 +50,16 @@ impl<'a> Outcome<'a> {
     }
 }
 
-/// The length of all answers of a batch with this room for each, at most.
-pub(crate) fn max_reply_bytes(room: usize) -> usize {
-    room + room.min(FULL_WORK)
+/// The length of all answers of a batch with this capacity for each, at most.
+pub(crate) fn max_reply_bytes(capacity: usize) -> usize {
+    capacity + capacity.min(FULL_WORK)
 }
 
 /// Writes a batch without queries.
-pub(crate) fn begin(out: &mut Vec<u8>, room: Room) {
+pub(crate) fn begin(out: &mut Vec<u8>, capacity: AnswerCapacity) {
     Query::of_server(BATCH, 0, &[]).write(out);
-    out.long(room.bytes as i64);
-    out.bool(room.is_limit);
+    out.long(capacity.bytes as i64);
+    out.bool(capacity.is_limit);
 }
 
 /// Answers the queries in the body of a batch until it is full. A panic fails only its own query.
@@ -69,11 +69,11 @@ pub(super) fn answer(
     answer_one: impl Fn(&[u8], &mut Answer<'_>),
 ) {
     let mut input = Input(body);
-    let room = Room {
+    let capacity = AnswerCapacity {
         bytes: input.long().unwrap_or(0) as usize,
         is_limit: input.bool().unwrap_or(true),
     };
-    let mut left = room.bytes.min(FULL_WORK);
+    let mut left = capacity.bytes.min(FULL_WORK);
     while left > 0
         && let Ok(Some(queries)) = input.buffer()
     {
@@ -84,13 +84,13 @@ pub(super) fn answer(
         {
             let before = reply.len();
             let write = |out: &mut Vec<u8>| {
-                let mut answer = Answer::new(out, room);
+                let mut answer = Answer::new(out, capacity);
                 answer_one(query, &mut answer);
                 work += query.len() + answer.len() + answer.work;
                 if answer.lacks_watch {
                     end = End::WatchRefused;
                 } else if !answer.fits() {
-                    end = End::NoRoom;
+                    end = End::NoCapacity;
                 } else if is_heavy(query.len() + answer.len(), answer.work) {
                     end = End::Heavy;
                 }
@@ -98,7 +98,7 @@ pub(super) fn answer(
             if catch_unwind(AssertUnwindSafe(|| frame(reply, write))).is_err() {
                 reply.truncate(before);
                 reply.int(PANICKED);
-            } else if matches!(end, End::NoRoom | End::WatchRefused) {
+            } else if matches!(end, End::NoCapacity | End::WatchRefused) {
                 reply.truncate(before);
             }
         }
@@ -116,7 +116,7 @@ mod tests {
         let (mut batch, mut reply) = (Vec::new(), Vec::new());
         begin(
             &mut batch,
-            Room {
+            AnswerCapacity {
                 bytes,
                 is_limit: false,
             },
@@ -159,8 +159,8 @@ mod tests {
     }
 
     #[test]
-    fn no_query_overtakes_one_without_room() {
-        assert_eq!(run(100, &[&[1, 101, 2]]), "1 NoRoom");
+    fn no_query_overtakes_one_without_capacity() {
+        assert_eq!(run(100, &[&[1, 101, 2]]), "1 NoCapacity");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::store::cost::Cost;
 use crate::store::tree::Tree;
 
 /// The memory that a server needs at its peak, in sizes of its tree. A snapshot keeps the nodes
-/// that change meanwhile, a restore builds a second tree, and the clients need room too.
+/// that change meanwhile, a restore builds a second tree, and the clients need memory too.
 pub(crate) const COPIES: u64 = 3;
 /// The approximate memory of a node, beside its path and data.
 const NODE_BYTES: u64 = 300;

@@ -206,7 +206,7 @@ impl State {
                 }
                 // ZooKeeper's log does not have it.
                 self.tree.begin_quotas();
-                // The servers record their limits again, which then leave room for this tree.
+                // The servers record their limits again, which then leave capacity for this tree.
                 self.quota = Quota::default();
                 self.is_importing = false;
             }

@@ -90,7 +90,8 @@ pub(crate) struct Handoff {
     jobs: Queue<Job>,
     returned: Queue<Returned>,
     calls: Queue<Call>,
-    /// Snapshots that may be bad. One that finds no room is reported again at the next offer.
+    /// Snapshots that may be bad. One that finds no free capacity is reported again at the next
+    /// offer.
     suspects: Queue<SnapshotId>,
     /// A snapshot is wanted, but no caller waits for it.
     wanted: AtomicBool,

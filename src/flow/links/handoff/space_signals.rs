@@ -27,9 +27,9 @@ pub(crate) enum SpaceNews {
     /// The log that is held for followers may have changed, or may no longer fit.
     Hold,
     LogGrown,
-    /// The next segment has found no room. The log tries again before it needs that segment.
+    /// The next segment has found no free space. The log tries again before it needs that segment.
     SegmentRefused,
-    /// The log or the feed cannot go on without more room.
+    /// The log or the feed cannot go on without more space.
     LogFull,
 }
 

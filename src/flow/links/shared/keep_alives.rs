@@ -44,7 +44,7 @@ impl KeepAlive {
 }
 
 impl KeepAlives {
-    /// `false`: there is no room. The room grows with the group's `max_pending`.
+    /// `false`: there is no capacity. The capacity grows with the group's `max_pending`.
     pub(crate) fn push(&self, keep_alive: KeepAlive, max_pending: usize) -> bool {
         let new = || Box::new(ArrayQueue::new((max_pending / 16).clamp(64, 1024)));
         self.0.get_or_init(new).push(keep_alive).is_ok()

@@ -14,22 +14,22 @@ use crate::wire::level::Level;
 impl Shared {
     /// How many more commands the propose ring takes. A run has one slot, and counts with all its
     /// commands.
-    pub(crate) fn room_for_proposals(&self) -> usize {
+    pub(crate) fn free_proposal_slots(&self) -> usize {
         let ring = &self.rings[0];
         ring.capacity()
             .saturating_sub(ring.depth() + self.requests.intake.beyond_slots())
     }
 
-    /// Returns `room_for_proposals` to a sender, and counts a refusal if there is no room.
-    pub(crate) fn room_to_propose(&self) -> usize {
-        let room = self.room_for_proposals();
-        if room == 0 {
+    /// Returns `free_proposal_slots` to a sender, and counts a refusal if there is no capacity.
+    pub(crate) fn slots_to_propose(&self) -> usize {
+        let free_capacity = self.free_proposal_slots();
+        if free_capacity == 0 {
             self.requests
                 .intake
                 .full_count
                 .fetch_add(1, Ordering::Relaxed);
         }
-        room
+        free_capacity
     }
 
     /// Whether ring 5, `send_bulk`, has slots.
@@ -46,7 +46,7 @@ impl Shared {
             full: gauge.full_count(),
         }));
         let propose = &mut rings[0];
-        propose.depth = propose.capacity - self.room_for_proposals();
+        propose.depth = propose.capacity - self.free_proposal_slots();
         propose.full += self.requests.intake.full_count.load(Ordering::Relaxed);
         rings
     }

@@ -145,11 +145,11 @@ impl AppendWatermarks {
     #[cold]
     fn count_early_flush(&mut self, entries: u64, took_us: Option<u64>) {
         let numbers = &self.numbers;
-        let mut has_room = numbers.first_flush_sizes.record(entries);
+        let mut has_capacity = numbers.first_flush_sizes.record(entries);
         if let Some(took_us) = took_us {
-            has_room &= numbers.first_flush_times.record(took_us);
+            has_capacity &= numbers.first_flush_times.record(took_us);
         }
-        if !has_room {
+        if !has_capacity {
             self.later_flushes = Some(numbers.later_flushes.get_or_init(Arc::default).clone());
         }
     }

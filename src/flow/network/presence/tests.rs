@@ -107,20 +107,20 @@ impl Pair {
         self.events(side);
     }
 
-    /// Sends at most `room` frames.
-    fn send(&mut self, side: usize, mut room: usize) {
+    /// Sends at most `free_capacity` frames.
+    fn send(&mut self, side: usize, mut free_capacity: usize) {
         let [one, two] = &mut self.hosts;
         let (from, to) = if side == 0 { (one, two) } else { (two, one) };
         let connection = from.connection;
         from.presence.send(|peer, kind, head| {
             assert_eq!(peer, other_id(side));
-            let has_room = room > 0;
-            if has_room {
-                room -= 1;
+            let has_capacity = free_capacity > 0;
+            if has_capacity {
+                free_capacity -= 1;
                 let connection = connection.expect("frames are only for connected peers");
                 to.incoming.push_back((connection, kind, head.to_vec()));
             }
-            has_room
+            has_capacity
         });
         self.events(side);
     }
@@ -443,7 +443,7 @@ fn a_peer_with_too_many_groups_keeps_those_within_the_limit() {
     assert_eq!(errors, [PresenceError::TooManyGroups]);
     assert_eq!(presence.peers[&NodeId(1)].groups.len(), MAX_PEER_GROUPS);
     assert!(presence.is_up(NodeId(1), 0));
-    // Closed groups make room.
+    // Closed groups free up capacity.
     for group in 1..=1000 {
         let withdrawn = presence.received(NodeId(1), WITHDRAW, presence::withdraw(group).as_ref());
         assert_eq!(withdrawn, Ok(()));

@@ -1,10 +1,10 @@
 //! Decides which files of a group are removed, how far the log is compacted, and whether snapshots
 //! hurry.
 //!
-//! The disk has to keep room for the snapshots that are written next, and for the log meanwhile. A
-//! group always drops unfinished files that nothing continues, and the snapshots before the two
-//! newest. The group gives up more at each level of [`Pressure`]. Log that is held for a follower
-//! also has to leave room for the other users of the volume (`util/volume.rs`).
+//! The disk has to keep free space for the snapshots that are written next, and for the log
+//! meanwhile. A group always drops unfinished files that nothing continues, and the snapshots
+//! before the two newest. The group gives up more at each level of [`Pressure`]. Log that is held
+//! for a follower also has to leave space for the other users of the volume (`util/volume.rs`).
 //!
 //! Invariants, which `Decision::check` asserts:
 //! - The newest snapshot stays, as does a snapshot that is still to be verified, installed or
@@ -21,14 +21,15 @@ use crate::types::Index;
 pub(super) enum Pressure {
     #[default]
     None,
-    /// The next snapshots leave no room for two segments. Pauses and rate limits end. The older
+    /// The next snapshots leave no space for two segments. Pauses and rate limits end. The older
     /// snapshot is removed, and so is its log unless that log is held. Damaged and partial
     /// snapshots are removed too.
     Low,
-    /// Even after those removals, the next snapshots leave no room for one segment. Followers lose
+    /// Even after those removals, the next snapshots leave no space for one segment. Followers lose
     /// their holds, backups of removed snapshots end, and a snapshot is due.
     Short,
-    /// A write has found no room. Subscribers lose their holds if the log cannot go on otherwise.
+    /// A write has found no free space. Subscribers lose their holds if the log cannot go on
+    /// otherwise.
     Full,
 }
 
@@ -57,9 +58,9 @@ pub(super) struct Activity {
     pub(super) least_bytes: u64,
     /// The log is damaged up to this index, so a snapshot has to supersede the damage.
     pub(super) damaged_upto: Option<Index>,
-    /// A segment has found no room, and no snapshot was taken since.
+    /// A segment has found no free space, and no snapshot was taken since.
     pub(super) is_segment_refused: bool,
-    /// The log cannot go on without more room, and no snapshot was taken since.
+    /// The log cannot go on without more space, and no snapshot was taken since.
     pub(super) is_log_full: bool,
 }
 
@@ -110,8 +111,8 @@ pub(super) struct Facts<'a> {
     pub(super) installed: Index,
     /// `u64::MAX` if it is unknown.
     pub(super) free_bytes: u64,
-    /// A write has found no room. A failed write also reveals a quota, which the free space does
-    /// not.
+    /// A write has found no free space. A failed write also reveals a quota, which the free space
+    /// does not.
     pub(super) is_full: bool,
     /// The log that is kept only for followers.
     pub(super) held_bytes: u64,
@@ -133,7 +134,7 @@ pub(super) struct Decision<'a> {
     /// The free space without pressure, apart from `Facts::reserved_bytes`.
     pub(super) wanted_bytes: u64,
     /// The next snapshot fits.
-    pub(super) has_room: bool,
+    pub(super) has_space: bool,
     /// An early snapshot would free space that is needed.
     pub(super) needs_snapshot: bool,
     /// The rate limit would let the log outgrow its bound while a snapshot is written.
@@ -154,7 +155,8 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
     let needed = facts.bytes_to_write();
     let with_reserved = needed.saturating_add(facts.reserved_bytes);
     let spare = |bytes: u64, segments: u64, pressure| {
-        (facts.room_at(pressure).checked_sub(bytes))?.checked_sub(segments * limits.segment_bytes)
+        (facts.free_bytes_at(pressure).checked_sub(bytes))?
+            .checked_sub(segments * limits.segment_bytes)
     };
     let spare_for_hold = spare(with_reserved, 1, Pressure::Low);
     let pressure = if facts.is_full {
@@ -209,7 +211,7 @@ pub(super) fn decide<'a>(facts: &Facts<'a>) -> Decision<'a> {
             0
         },
         wanted_bytes: needed.saturating_add(2 * limits.segment_bytes),
-        has_room: needed <= facts.room_at(pressure),
+        has_space: needed <= facts.free_bytes_at(pressure),
         needs_snapshot: pressure == Pressure::Full || pressure == Pressure::Short && frees_segment,
         hurries_writing: pressure >= Pressure::Low || is_late,
         hurries_sending: held_bytes > 0 && pressure >= Pressure::Low
@@ -292,7 +294,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The free space after the removals at this pressure. Removing an open file frees no space.
-    fn room_at(&self, pressure: Pressure) -> u64 {
+    fn free_bytes_at(&self, pressure: Pressure) -> u64 {
         let freed = self.removals(pressure).filter(|file| !file.is_open);
         (self.free_bytes).saturating_add(freed.map(|file| file.bytes).sum())
     }
@@ -490,7 +492,7 @@ mod tests {
 
     #[test]
     fn the_next_snapshot_is_a_mark_or_at_least_as_long_as_a_failed_one() {
-        assert!(!decided(&files("405"), |it| it.activity.least_bytes = 1001).has_room);
+        assert!(!decided(&files("405"), |it| it.activity.least_bytes = 1001).has_space);
         let on_disk = outcome("305 405", |it| {
             it.limits.is_on_disk = true;
             it.free_bytes = 20;

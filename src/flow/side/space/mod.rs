@@ -91,9 +91,9 @@ struct Busy<D: Dir> {
 enum Occasion {
     /// The set of snapshots, or their use, has changed.
     Change,
-    /// An offered snapshot has found no room, or the group opens without room for a segment.
-    NoRoom,
-    /// A snapshot taken by this node has ended, possibly for lack of room.
+    /// An offered snapshot has found no free space, or the group opens without space for a segment.
+    NoSpace,
+    /// A snapshot taken by this node has ended, possibly for lack of space.
     Taken { is_full: bool },
     /// The log has grown. Only growth makes an early snapshot due, so a failed snapshot causes no
     /// loop.
@@ -147,13 +147,13 @@ impl<D: Dir> Space<D> {
         (space.snapshots).set_headroom(headroom(group, limits.catch_up_bytes));
         // Before any stage runs: the first entry may need a new segment.
         let occasion = if space.free_bytes() < limits.segment_bytes {
-            Occasion::NoRoom
+            Occasion::NoSpace
         } else {
             Occasion::Change
         };
         let has_time =
-            group.has_long_segments() && limits.segment_bytes / 4 < context.log.room() as u64;
-        if occasion == Occasion::NoRoom && !has_time {
+            group.has_long_segments() && limits.segment_bytes / 4 < context.log.free_space() as u64;
+        if occasion == Occasion::NoSpace && !has_time {
             space.review(occasion, |it| it.is_log_full = true);
         }
         space.review(occasion, |it| it.is_log_full = false);
@@ -227,12 +227,12 @@ impl<D: Dir> Space<D> {
         outcome
     }
 
-    /// Makes room for a snapshot that a leader offers. Fails if the snapshot does not fit.
+    /// Frees space for a snapshot that a leader offers. Fails if the snapshot does not fit.
     pub(crate) fn admit(&self, id: SnapshotId) -> Result<(), StorageError> {
         self.review(Occasion::Change, |it| it.offered = Some(id));
         let missing = self.snapshots.missing_bytes(id)?;
         let with_segment = missing.saturating_add(self.limits.segment_bytes);
-        match self.snapshots.check_room(id) {
+        match self.snapshots.check_space(id) {
             Err(_) if self.fits_in_reserve(&mut self.state(), with_segment) => Ok(()),
             checked => checked,
         }
@@ -257,12 +257,12 @@ impl<D: Dir> Space<D> {
         self.review(Occasion::Change, |it| it.offered = None);
     }
 
-    /// The offered snapshot has found no room. The partial file is removed, so that the logs keep
-    /// their room. Under a quota the file stays: `admit` cannot refuse the snapshot there, and all
-    /// bytes would be sent again and again.
-    pub(crate) fn note_no_room(&self, id: SnapshotId) {
-        let seems_to_fit = self.snapshots.check_room(id).is_ok();
-        self.review(Occasion::NoRoom, |it| {
+    /// The offered snapshot has found no free space. The partial file is removed, so that the logs
+    /// keep their space. Under a quota the file stays: `admit` cannot refuse the snapshot there,
+    /// and all bytes would be sent again and again.
+    pub(crate) fn note_no_space(&self, id: SnapshotId) {
+        let seems_to_fit = self.snapshots.check_space(id).is_ok();
+        self.review(Occasion::NoSpace, |it| {
             it.offered = seems_to_fit.then_some(id)
         });
     }
@@ -385,9 +385,9 @@ impl<D: Dir> Space<D> {
         let (activity, free_bytes) = (state.busy().activity, self.free_bytes());
         // In this order: a snapshot is announced before its index is published as committed.
         let (applied, committed) = (known.applied.get(), known.committed.get());
-        let found_no_room = matches!(
+        let found_no_space = matches!(
             occasion,
-            Occasion::NoRoom | Occasion::Taken { is_full: true }
+            Occasion::NoSpace | Occasion::Taken { is_full: true }
         );
         let mut facts = Facts {
             files: &files,
@@ -399,11 +399,11 @@ impl<D: Dir> Space<D> {
             applied,
             installed: known.restore.get(),
             free_bytes: free_bytes.saturating_add(state.busy().removed.bytes()),
-            is_full: activity.is_segment_refused || found_no_room,
+            is_full: activity.is_segment_refused || found_no_space,
             held_bytes: self.shared.space.held_bytes(),
             reserved_bytes: 0,
         };
-        if found_no_room {
+        if found_no_space {
             self.shared.host.budgets.volume.end_holds();
         }
         let newest = files.iter().rev().find_map(|file| match file.kind {
@@ -448,7 +448,8 @@ impl<D: Dir> Space<D> {
             let is_early = occasion == Occasion::Growth && decision.needs_snapshot;
             let mut fits_in_reserve = || self.fits_in_reserve(state, facts.bytes_to_write());
             // Only an attempt shows whether the state has shrunk.
-            if is_early && (decision.has_room || fits_in_reserve()) || occasion == Occasion::Retry {
+            if is_early && (decision.has_space || fits_in_reserve()) || occasion == Occasion::Retry
+            {
                 self.shared.handoff.want();
             }
         }

@@ -32,7 +32,8 @@
 //! (`flow/side/space`).
 //!
 //! Chunks use the bulk lane, so a heartbeat waits for at most one chunk. This stage never holds a
-//! connection back: a message without room is dropped, and a probe detects the loss (`sending.rs`).
+//! connection back: a message that does not fit is dropped, and a probe detects the loss
+//! (`sending.rs`).
 
 mod commit_stall;
 mod read_ahead;
@@ -192,7 +193,7 @@ impl<D: Dir> Transfer<D> {
             inputs.messages.drain(usize::MAX, |_| ());
         }
         let mut work = inputs.requests.drain_while(TURN, |request| {
-            if !tools.has_room() {
+            if !tools.has_capacity() {
                 return Take::Stop;
             }
             match *request {
@@ -209,7 +210,7 @@ impl<D: Dir> Transfer<D> {
             Take::Taken
         });
         work += inputs.messages.drain_while(TURN, |slot| {
-            if !tools.has_room() {
+            if !tools.has_capacity() {
                 return Take::Stop;
             }
             match slot.message {
@@ -259,7 +260,7 @@ impl<D: Dir> Transfer<D> {
         let now_us = self.tools.shared.clock.now_us();
         self.peer_files.has_work()
             || self.tools.shared.space.has_news()
-            || self.tools.has_room()
+            || self.tools.has_capacity()
                 && (!self.inputs.requests.is_empty()
                     || !self.inputs.messages.is_empty()
                     || self.records.has_work()
@@ -299,9 +300,10 @@ impl<D: Dir> Transfer<D> {
 }
 
 impl<D: Dir> Tools<D> {
-    /// Whether an input may be taken: the rings have room for all output that the input may cause.
-    fn has_room(&mut self) -> bool {
-        self.outputs.send.has_room(4) && self.outputs.event.has_room(4)
+    /// Whether an input may be taken: the rings have capacity for all output that the input may
+    /// cause.
+    fn has_capacity(&mut self) -> bool {
+        self.outputs.send.has_capacity(4) && self.outputs.event.has_capacity(4)
     }
 
     /// Ends pauses and rate limits for a hold, or for a quorum that may have waited so long for a
@@ -339,7 +341,7 @@ impl<D: Dir> Tools<D> {
     }
 
     /// Sends a message without bytes. The message is dropped if the ring is full; callers check for
-    /// room where a loss matters.
+    /// capacity where a loss matters.
     fn send(&mut self, to: NodeId, message: TransferMessage) {
         let _ = self.outputs.send.try_send(|slot| {
             slot.to = to;

@@ -79,7 +79,7 @@ impl ReadAhead {
     pub(super) fn turn<D: Dir>(&mut self, tools: &mut Tools<D>, now_us: u64) -> usize {
         let mut work = 0;
         for job in &mut self.jobs {
-            if job.is_requested && job.due_us <= now_us && tools.has_room() {
+            if job.is_requested && job.due_us <= now_us && tools.has_capacity() {
                 match job.throttle.pause_us() {
                     0 => job.read(&self.reader, tools),
                     pause_us => job.due_us = now_us + pause_us,

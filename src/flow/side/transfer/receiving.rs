@@ -201,7 +201,7 @@ impl<D: Dir> Receiving<D> {
             }
             work += 1;
         }
-        if !tools.has_room() {
+        if !tools.has_capacity() {
             return work;
         }
         if let Some(download) = &mut self.download
@@ -315,7 +315,7 @@ impl<D: Dir> Download<D> {
 /// Reports to the sender why its snapshot could not be received.
 fn refuse<D: Dir>(tools: &mut Tools<D>, to: NodeId, id: SnapshotId, error: &StorageError) {
     if error.is_disk_full() {
-        tools.space.note_no_room(id); // For the next offer.
+        tools.space.note_no_space(id); // For the next offer.
     }
     tools.shared.report_failure(Work::Receive, id.index, error);
     let now_us = tools.shared.clock.now_us();

@@ -121,7 +121,7 @@ impl<D: Dir> Records<D> {
 
     pub(super) fn turn(&mut self, tools: &mut Tools<D>, now_us: u64) -> usize {
         self.answers = 0;
-        if !tools.has_room() {
+        if !tools.has_capacity() {
             return 0;
         }
         if let Some(wanted) = self.repair_request.take() {

@@ -263,13 +263,13 @@ impl<D: Dir> Sending<D> {
         let (mut work, members) = (0, tools.shared.report.members.get());
         let is_member = |id| members.member(id).is_some();
         self.waiting.retain(|to| is_member(*to));
-        while self.has_waited(tools) && tools.has_room() {
+        while self.has_waited(tools) && tools.has_capacity() {
             let to = self.waiting.remove(0);
             self.offer_newest(tools, now_us, to);
             work += 1;
         }
         let mut at = 0;
-        while at < self.uploads.len() && tools.has_room() {
+        while at < self.uploads.len() && tools.has_capacity() {
             let upload = &mut self.uploads[at];
             let turn = is_member(upload.to).then(|| upload.turn(tools, now_us));
             match turn.unwrap_or(Err(Failed)) {
@@ -463,7 +463,7 @@ impl<D: Dir> Upload<D> {
         while chunks < BURST
             && now_us >= tools.pause_until_us
             && self.can_send()
-            && tools.has_room()
+            && tools.has_capacity()
         {
             let (id, offset) = (self.id, self.sent);
             let len = (id.bytes - offset).min(tools.chunk).min(self.window);

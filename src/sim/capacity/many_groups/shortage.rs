@@ -21,7 +21,7 @@ pub(super) const SHORT: Request = Request::Write { bytes: 100 };
 const BACKLOG_US: u64 = 120 * SECOND_US;
 
 impl Testbed<'_> {
-    /// On slow disks, each group gets more at once than its segment has room for. Entries wait for
+    /// On slow disks, each group gets more at once than its segment has space for. Entries wait for
     /// seconds until they are written.
     pub(super) fn burst(&mut self) -> CheckResult {
         self.spread_leaders_by_chance()?;

@@ -61,7 +61,7 @@ fn journal_batches_cease_to_overlap_on_a_disk_that_queues_them() {
 }
 
 #[test]
-fn a_hold_leaves_a_state_on_disk_room_for_its_checkpoints() {
+fn a_hold_leaves_space_for_the_checkpoints_of_a_state_on_disk() {
     passes(35, &["HoldBesideDatabases", "log held beyond its share"]);
 }
 

@@ -1,4 +1,4 @@
-//! The lease of a client's session, and its keep-alives at a node without room.
+//! The lease of a client's session, and its keep-alives at a node without capacity.
 
 use std::time::Duration;
 

@@ -207,7 +207,7 @@ fn a_keep_alive_passes_the_reads_and_commands_that_wait_in_the_client() {
     (0..2 * wire::MAX_CALLS).for_each(|_| drop(client.read(b"", Consistency::Stale)));
     let mut node = Raw::accept(&listener, 4);
     node.send(&status());
-    // The node answers only claims, so the reads take all room for calls.
+    // The node answers only claims, so the reads take all capacity for calls.
     let mut reads = 0;
     while reads < wire::MAX_CALLS {
         let (id, _, further_reads) = next_claim(&mut node);

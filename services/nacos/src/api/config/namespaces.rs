@@ -102,7 +102,7 @@ pub(super) async fn list(
     parameters.style.result(&RestResult::success(shown))
 }
 
-/// The name and the description, which Nacos's database has room for.
+/// The name and the description, which Nacos's database has space for.
 fn namespace(parameters: &Parameters, name: &str) -> Result<Namespace, Refusal> {
     let name = parameters.required(name)?.into_owned();
     let description = parameters.get("namespaceDesc").map(Into::into);

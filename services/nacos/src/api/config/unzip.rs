@@ -44,11 +44,11 @@ impl From<Refusal> for Damage {
     }
 }
 
-/// Reads all files: at most `max_files`, with `room` bytes.
+/// Reads all files: at most `max_files`, with `bytes_left` bytes.
 pub(super) fn unzip(
     archive: &[u8],
     charset: Charset<'_>,
-    (max_files, mut room): (usize, u64),
+    (max_files, mut bytes_left): (usize, u64),
     deadline: Deadline,
 ) -> Result<Vec<File>, Damage> {
     // Beside each file there may be a folder, and macOS's attributes of both.
@@ -73,7 +73,9 @@ pub(super) fn unzip(
         } else if !paths.insert(path.to_owned()) {
             Err("an earlier file has the same name")
         } else {
-            room = room.checked_sub(file.size()).ok_or(Damage::TooLarge)?;
+            bytes_left = bytes_left
+                .checked_sub(file.size())
+                .ok_or(Damage::TooLarge)?;
             let size = file.size() as usize;
             let bytes = read(&mut file, size, deadline)?;
             if str::from_utf8(&bytes).is_err() {

@@ -493,7 +493,7 @@ impl Interests {
 }
 
 impl Watch {
-    /// Returns whether the name is new, and has room.
+    /// Returns whether the name is new, and fits.
     fn add(&mut self, name: &Name) -> bool {
         self.known.len() < MAX_MATCHES && self.known.insert(name.clone())
     }

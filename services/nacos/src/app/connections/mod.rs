@@ -196,7 +196,7 @@ impl Connections {
                     connection,
                     listened.0.bytes() + listened.1.len() + md5.len(),
                 )?);
-                registry.check_room(interests)?;
+                registry.check_capacity(interests)?;
                 let listeners = registry.listeners.entry(listened.0.clone());
                 listeners.or_default().insert(connection.number);
             }
@@ -227,7 +227,7 @@ impl Connections {
                     connection,
                     subscribed.0.name.len() + subscribed.1.len(),
                 )?);
-                registry.check_room(interests)?;
+                registry.check_capacity(interests)?;
             }
             let subscribers = registry.subscribers.entry(subscribed.0.clone());
             subscribers.or_default().insert(connection.number);
@@ -386,7 +386,7 @@ fn count(interests: &Interests) -> usize {
 }
 
 impl Registry {
-    fn check_room(&self, interests: &Interests) -> Result<(), Full> {
+    fn check_capacity(&self, interests: &Interests) -> Result<(), Full> {
         check_counts(count(interests), self.interest_count, MAX_INTERESTS)
     }
 

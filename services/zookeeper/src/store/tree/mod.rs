@@ -27,7 +27,7 @@ use crate::store::znode::{Data, Node, Rules};
 const OWN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 /// The servers of the ensemble.
 pub(crate) const CONFIG: &str = "/zookeeper/config";
-/// The leader's node has no room for more deletions at once (`max_pending`).
+/// The leader's node has no capacity for more deletions at once (`max_pending`).
 const MAX_EXPIRED_PATHS: usize = 16_384;
 
 /// The circumstances of a change.

@@ -63,7 +63,7 @@ fn a_journal_leaves_its_own_size_for_states_of_unknown_size() {
 }
 
 #[test]
-fn a_journal_leaves_room_for_four_snapshots_of_the_present_size() {
+fn a_journal_leaves_space_for_four_snapshots_of_the_present_size() {
     let mut host = Host::open(&Memory::new(1), 4, &[400 * KIB; 3]);
     host.groups[1].commit(1, 8).expect("durable");
     let id = take(&host.groups[1].log.snapshots(), 1, 1, 200 << 10).expect("taken");
@@ -94,7 +94,7 @@ fn many_busy_groups_get_a_journal_beyond_their_space_or_on_an_ample_volume() {
 }
 
 #[test]
-fn many_busy_groups_ask_for_room_again_after_a_pause() {
+fn many_busy_groups_ask_for_space_again_after_a_pause() {
     let mut host = Host::open(&Memory::new(1), 1, &[400 * KIB; 3]);
     assert!(!host.gets_journal(1200 * KIB));
     let first = (1..100).find(|_| host.gets_journal(2000 * KIB));

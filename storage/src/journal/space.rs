@@ -20,9 +20,9 @@ const AMPLE_FACTOR: u64 = 16;
 
 /// The space that each open log may take, by the log's directory.
 #[derive(Default)]
-pub(super) struct Room(Mutex<BTreeMap<PathBuf, u64>>);
+pub(super) struct SpaceBudget(Mutex<BTreeMap<PathBuf, u64>>);
 
-impl Room {
+impl SpaceBudget {
     pub(super) fn keep_free(&self, dir: PathBuf, log_bytes: u64) {
         self.0.lock().insert(dir, log_bytes);
     }
@@ -33,11 +33,11 @@ impl Room {
 }
 
 impl<D: Dir> Inner<D> {
-    /// Whether the disk has room for the journal's files. Logs the reason if not.
-    pub(super) fn has_room(&self, is_shared: bool) -> bool {
+    /// Whether the disk has space for the journal's files. Logs the reason if not.
+    pub(super) fn has_space(&self, is_shared: bool) -> bool {
         let size = 2 * self.options.file_bytes;
         let free = self.root.free_bytes().unwrap_or(u64::MAX);
-        let (logs, mut needed) = (self.room.0.lock().clone(), size);
+        let (logs, mut needed) = (self.space.0.lock().clone(), size);
         if logs.is_empty() && !is_shared && D::BACKGROUND {
             needed *= AMPLE_FACTOR;
         } else if let Some(least) = logs.values().min()

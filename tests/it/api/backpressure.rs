@@ -1,4 +1,4 @@
-//! A node that is `Busy`, and tasks that wait until it has room.
+//! A node that is `Busy`, and tasks that wait until it has capacity.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -6,7 +6,7 @@ use ringraft::error::ProposeError;
 
 use super::*;
 
-/// Proposes a command, and waits for room whenever there is none.
+/// Proposes a command, and waits for capacity whenever there is none.
 async fn propose_patiently(node: &Node, command: &[u8]) -> Reply {
     loop {
         let result = match node.propose(command) {
@@ -21,7 +21,7 @@ async fn propose_patiently(node: &Node, command: &[u8]) -> Reply {
 }
 
 #[test]
-fn a_task_sleeps_until_there_is_room() {
+fn a_task_sleeps_until_there_is_capacity() {
     for threads in PLANS {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (node, journal) = alone(dir.path(), |builder| {
@@ -33,15 +33,15 @@ fn a_task_sleeps_until_there_is_room() {
         let taken: Vec<_> = (1..64)
             .map(|_| node.propose(b"x").expect("there is room for 64"))
             .collect();
-        let (has_room, polls) = (AtomicBool::new(false), AtomicUsize::new(0));
+        let (has_capacity, polls) = (AtomicBool::new(false), AtomicUsize::new(0));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| {
-                let mut room = Box::pin(node.until_room());
+                let mut until_capacity = Box::pin(node.until_room());
                 block_on(std::future::poll_fn(|context| {
                     polls.fetch_add(1, Ordering::SeqCst);
-                    room.as_mut().poll(context)
+                    until_capacity.as_mut().poll(context)
                 }));
-                assert!(has_room.load(Ordering::SeqCst), "64 are under way");
+                assert!(has_capacity.load(Ordering::SeqCst), "64 are under way");
             });
             until("the task waits", || polls.load(Ordering::SeqCst) > 0);
             // The thread that lets tasks continue also ends requests. This one keeps its place,
@@ -49,7 +49,7 @@ fn a_task_sleeps_until_there_is_room() {
             until("a request has expired", || {
                 node.status().failed.unknown == 1
             });
-            has_room.store(true, Ordering::SeqCst);
+            has_capacity.store(true, Ordering::SeqCst);
             gate.open();
             for pending in taken {
                 answer(pending).expect("applied");

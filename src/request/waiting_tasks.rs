@@ -1,9 +1,9 @@
-//! Tasks that wait until there is room for another request, or only for a pause.
+//! Tasks that wait until there is capacity for another request, or only for a pause.
 //!
-//! A thread that makes room notifies no task: that would cost every request something. Instead the
-//! thread `limits` checks once in a while, as long as tasks wait, and lets as many of them continue
-//! as there is room for, in the order in which they came. The reply stage wakes them, because
-//! wakers are user code.
+//! A thread that frees capacity notifies no task: that would cost every request something. Instead
+//! the thread `limits` checks once in a while, as long as tasks wait, and lets as many of them
+//! continue as there is capacity for, in the order in which they came. The reply stage wakes them,
+//! because wakers are user code.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::util::panic;
 
 /// The time between two checks, and the shortest pause.
 const CHECK_INTERVAL_US: u64 = 1_000;
-/// The most tasks that continue after one check: other callers take room, too.
+/// The most tasks that continue after one check: other callers take capacity, too.
 const MOST_AT_ONCE: usize = 256;
 
 /// The tasks that wait for one node.
@@ -39,7 +39,7 @@ pub(crate) struct WaitingTasks {
 struct Waiter {
     /// The earliest time at which the task continues.
     from_us: u64,
-    needs_room: bool,
+    needs_capacity: bool,
     is_due: AtomicBool,
     task: AtomicWaker,
 }
@@ -57,11 +57,11 @@ impl WaitingTasks {
         }
     }
 
-    /// Completes at `from_us`, or when there is room after that. Also when the node ends.
-    pub(crate) fn wait(self: Arc<Self>, from_us: u64, needs_room: bool) -> Wait {
+    /// Completes at `from_us`, or when there is capacity after that. Also when the node ends.
+    pub(crate) fn wait(self: Arc<Self>, from_us: u64, needs_capacity: bool) -> Wait {
         let waiter = Arc::new(Waiter {
             from_us,
-            needs_room,
+            needs_capacity,
             is_due: AtomicBool::new(false),
             task: AtomicWaker::new(),
         });
@@ -82,23 +82,23 @@ impl WaitingTasks {
         self.next_check_us.load(Ordering::Acquire)
     }
 
-    /// Lets tasks continue whose time has come, as many as there is `room` for. Runs no user code,
-    /// unless the node has ended. Returns how many there were.
-    pub(super) fn check(&self, now_us: u64, room: usize) -> usize {
-        self.release(self.take_due(now_us, room))
+    /// Lets tasks continue whose time has come, as many as there is `free_slots` for. Runs no user
+    /// code, unless the node has ended. Returns how many there were.
+    pub(super) fn check(&self, now_us: u64, free_slots: usize) -> usize {
+        self.release(self.take_due(now_us, free_slots))
     }
 
-    fn take_due(&self, now_us: u64, room: usize) -> Vec<Arc<Waiter>> {
-        let (mut room, mut next_us) = (room.min(MOST_AT_ONCE), u64::MAX);
+    fn take_due(&self, now_us: u64, free_slots: usize) -> Vec<Arc<Waiter>> {
+        let (mut free_slots, mut next_us) = (free_slots.min(MOST_AT_ONCE), u64::MAX);
         let mut due = Vec::new();
         let mut waiting = self.waiting.lock();
         waiting.retain(|waiter| {
             if Arc::strong_count(waiter) == 1 {
                 return false; // Its task gave up.
             }
-            let is_due = waiter.from_us <= now_us && (!waiter.needs_room || room > 0);
+            let is_due = waiter.from_us <= now_us && (!waiter.needs_capacity || free_slots > 0);
             if is_due {
-                room -= usize::from(waiter.needs_room);
+                free_slots -= usize::from(waiter.needs_capacity);
                 due.push(waiter.clone());
             } else {
                 next_us = next_us.min(waiter.from_us.max(now_us + CHECK_INTERVAL_US));
@@ -200,11 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn tasks_continue_in_order_as_far_as_there_is_room() {
+    fn tasks_continue_in_order_as_far_as_there_is_capacity() {
         let tasks = tasks();
         assert_eq!(tasks.next_check_us(), u64::MAX);
         let mut waits = [(10, true), (10, true), (10, false), (5_000, true)]
-            .map(|(from_us, needs_room)| tasks.clone().wait(from_us, needs_room));
+            .map(|(from_us, needs_capacity)| tasks.clone().wait(from_us, needs_capacity));
         assert_eq!(tasks.next_check_us(), 10);
         assert_eq!(tasks.check(9, 8), 0, "it is too early");
         assert_eq!(tasks.check(10, 1), 2, "one with room, and the pause");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_gave_up_takes_no_room() {
+    fn a_task_that_gave_up_takes_no_capacity() {
         let tasks = tasks();
         drop(tasks.clone().wait(0, true));
         let mut wait = tasks.clone().wait(0, true);

@@ -19,7 +19,7 @@ use crate::error::StartError;
 const MAX_MEASUREMENT_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Room(Mutex<State>);
+pub(super) struct SpaceBudget(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -39,8 +39,8 @@ struct Need {
     snapshot_bytes: u64,
 }
 
-impl Room {
-    /// Lets the next start of `group` depend on the room.
+impl SpaceBudget {
+    /// Lets the next start of `group` depend on the free space.
     pub(super) fn expect(&self, group: u32, offer: &ReplicaOffer) {
         self.0.lock().offers.insert(group, offer.clone());
     }
@@ -71,7 +71,7 @@ impl Room {
                     let free = free_bytes();
                     let spare = free.saturating_sub(state.unused_bytes(directory));
                     if spare < bytes {
-                        return Err(no_room(bytes, free, spare));
+                        return Err(no_space(bytes, free, spare));
                     }
                     (Instant::now(), spare)
                 }
@@ -117,7 +117,7 @@ fn file_lengths(folder: &Path) -> Vec<u64> {
     lengths.collect()
 }
 
-fn no_room(bytes: u64, free: u64, spare: u64) -> StartError {
+fn no_space(bytes: u64, free: u64, spare: u64) -> StartError {
     let [needed, free_mib, spare] = [bytes.div_ceil(1 << 20), free >> 20, spare >> 20];
     let or_else = if bytes <= free {
         ", or use --overcommit"
