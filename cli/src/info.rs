@@ -218,9 +218,9 @@ fn state(state: SegmentState) -> &'static str {
 /// The JSON object of a directory. Fields may be added, but not removed.
 pub(crate) fn as_json(inspection: &Inspection) -> Value {
     let vote = inspection.vote();
-    let heal = match &inspection.heal {
+    let loss = match &inspection.data_loss {
         SmallFile::Missing => Value::Null,
-        small => heal_json(small.value()),
+        small => loss_json(small.value()),
     };
     json!({
         "path": inspection.path,
@@ -239,7 +239,7 @@ pub(crate) fn as_json(inspection: &Inspection) -> Value {
         "term": vote.map(|vote| vote.term),
         "voted_for": vote.and_then(|vote| vote.voted_for).map(|id| id.0),
         "peers": inspection.peers.value().map(out::members),
-        "heal": heal,
+        "heal": loss,
         "excluded_by": inspection.excluded.map(|exclusion| exclusion.by.0),
         "last_opened_by": inspection.last_opened_by,
         "segments": inspection.segments.iter().map(|s| segment_json(s, decision(inspection, &s.file))).collect::<Vec<_>>(),
@@ -249,10 +249,10 @@ pub(crate) fn as_json(inspection: &Inspection) -> Value {
     })
 }
 
-fn heal_json(heal: Option<&DataLoss>) -> Value {
-    match heal {
-        Some(heal) => {
-            json!({ "upto": out::upto(heal.upto), "term": heal.term, "vote_lost": heal.vote_lost })
+fn loss_json(loss: Option<&DataLoss>) -> Value {
+    match loss {
+        Some(loss) => {
+            json!({ "upto": out::upto(loss.upto), "term": loss.term, "vote_lost": loss.vote_lost })
         }
         None => json!({ "upto": null, "term": null, "vote_lost": true }),
     }

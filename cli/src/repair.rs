@@ -40,7 +40,7 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Condition, CliE
     let plan = match args.kind {
         kind if kind.resume => resume(&inspection),
         kind if kind.unsafe_accept_shorter_log => accept_shorter_log(&inspection)?,
-        kind if kind.unsafe_forget_heal => forget_heal(&inspection)?,
+        kind if kind.unsafe_forget_heal => forget_loss(&inspection)?,
         kind if kind.unsafe_reset_members => reset_members(&inspection)?,
         RepairKind {
             unsafe_skip_command: Some(index),
@@ -133,7 +133,7 @@ fn resume(inspection: &Inspection) -> RepairPlan {
 
 fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     let (first, last, lost, decisions) = match (&inspection.alone, &inspection.with_peers) {
-        (Outcome::Opens { .. }, _) if !matches!(inspection.heal, SmallFile::Missing) => {
+        (Outcome::Opens { .. }, _) if !matches!(inspection.data_loss, SmallFile::Missing) => {
             let reason = "nothing is left to cut, but the node waits to refetch lost data. Without peers it needs \
                           `repair --unsafe-forget-heal`".to_owned();
             return Ok(RepairPlan::Nothing { reason });
@@ -177,10 +177,10 @@ fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
         let text = decision.to_string();
         match (decision.action, text.rsplit_once(": ")) {
             // There are no peers to recover the records from.
-            (Action::Heal, Some((found, _))) if lacks_journal(decision) => {
+            (Action::Refetch, Some((found, _))) if lacks_journal(decision) => {
                 format!("{found}: given up")
             }
-            (Action::Heal, Some((found, _action))) => format!("{found}: cut there"),
+            (Action::Refetch, Some((found, _action))) => format!("{found}: cut there"),
             _ => text,
         }
     };
@@ -191,27 +191,27 @@ fn accept_shorter_log(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     })
 }
 
-fn forget_heal(inspection: &Inspection) -> Result<RepairPlan, CliError> {
+fn forget_loss(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     if let Outcome::Refused(error) = &inspection.alone {
         return Err(CliError::Message(format!(
             "the log itself is damaged: {error}"
         )));
     }
-    let lost = match &inspection.heal {
+    let lost = match &inspection.data_loss {
         SmallFile::Missing => {
             let reason = "the log counts as complete already".to_owned();
             return Ok(RepairPlan::Nothing { reason });
         }
         small => match small.value() {
-            Some(heal) => {
-                let mut text = match heal.upto {
+            Some(loss) => {
+                let mut text = match loss.upto {
                     0 => "no record is missing".to_owned(),
                     u64::MAX => {
                         "the log may LACK acknowledged records; how many is not known".to_owned()
                     }
                     upto => format!("the log may LACK acknowledged records up to {upto}"),
                 };
-                if heal.vote_lost {
+                if loss.vote_lost {
                     text += "; the vote is LOST: the node may vote twice in a term";
                 }
                 text
@@ -378,7 +378,7 @@ fn not_locked(dir: &Path, error: LockError) -> CliError {
 /// Opens the log as a node with peers would, which cuts it, and then marks the rest as complete.
 fn cut(dir: &Path, inspection: &Inspection) -> Result<(), CliError> {
     let (mut log, _) = open(dir, inspection)?;
-    log.healed()?;
+    log.end_loss_recovery()?;
     Ok(log.close()?)
 }
 
@@ -397,7 +397,7 @@ fn open(dir: &Path, inspection: &Inspection) -> Result<(Log<Disk>, Recovered), C
         ));
     };
     let mut options = Options::default();
-    options.heal = true;
+    options.accept_data_loss = true;
     // A filter may forbid io_uring on this machine, and a repair gains nothing from it.
     options.flush = FlushBackend::Thread;
     // An open log creates a spare segment, which must be as long as the others.

@@ -82,7 +82,7 @@ impl Watch {
             leader_term: shared
                 .leader_term()
                 .filter(|own| *own == term && role == Role::Leader),
-            healing: shared.consensus.is_healing(),
+            healing: shared.consensus.is_in_loss_recovery(),
             removed: shared.consensus.is_removed(),
             excluded: shared.report.exclusion().cloned(),
             stopping: shared.stop() != Stop::No,

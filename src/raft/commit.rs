@@ -190,7 +190,7 @@ impl Core {
             self.commit.index = index;
             self.memberships.commit(index);
             self.outputs.push_back(Output::Commit { index });
-            self.check_healed();
+            self.check_loss_recovered();
             self.update_follower_role();
             if could_lead && !may_lead(&self.memberships) {
                 // The leader was removed. That leader answers its open requests, and steps down.

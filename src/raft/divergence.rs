@@ -6,8 +6,8 @@
 //!
 //! - **Its leader** finds a conflict below what the node had acknowledged, and reports the conflict
 //!   ([`Output::FollowerLost`]). The leader's heartbeats carry a commit index only as far as the
-//!   node had acknowledged. So a node whose log ends before that index knows of its loss, and heals
-//!   like a node that has found damage (`heal.rs`).
+//!   node had acknowledged. So a node whose log ends before that index knows of its loss, and
+//!   recovers like a node that has found damage (`loss_recovery.rs`).
 //! - **A node that has committed the lost entries**, if the loss has let a majority elect a leader
 //!   without the entries. That election cannot be undone. The node excludes itself
 //!   (`exclusion.rs`), and keeps its log for the operator. After a restart the node knows the
@@ -131,13 +131,17 @@ impl Core {
     }
 
     /// The leader says that this node has acknowledged the entries up to `index`. A voter that
-    /// lacks the entries begins to heal.
+    /// lacks the entries begins a loss recovery.
     pub(super) fn check_acknowledged(&mut self, index: u64) {
-        if index <= self.log.last() || index >= MAX_INDEX || self.is_healing() || !self.votes() {
+        if index <= self.log.last()
+            || index >= MAX_INDEX
+            || self.is_in_loss_recovery()
+            || !self.votes()
+        {
             return;
         }
         let (upto, term) = (index, self.term());
-        self.begin_healing(DataLoss {
+        self.begin_loss_recovery(DataLoss {
             upto,
             term,
             vote_lost: false,

@@ -168,7 +168,8 @@ impl Core {
     /// nothing that is known to be committed.
     pub(super) fn can_campaign(&self) -> bool {
         let is_disk_stalled = self.writes.stalled_us(self.now_us) >= self.config.disk_stall_us;
-        let must_wait = self.is_healing() || self.awaits_refusal() || self.lacks_committed();
+        let must_wait =
+            self.is_in_loss_recovery() || self.awaits_refusal() || self.lacks_committed();
         self.may_campaign() && !is_disk_stalled && !must_wait
     }
 
@@ -211,7 +212,7 @@ impl Core {
     /// pre-votes all the same, and counts none: the members answer a former member with `Removed`.
     fn ask_whether_removed(&mut self) {
         let awaits_leader = self.lacks_committed() || self.has_missed_bootstrap();
-        if awaits_leader && self.role() == Role::Follower && !self.is_healing() {
+        if awaits_leader && self.role() == Role::Follower && !self.is_in_loss_recovery() {
             self.request_votes(true);
         }
     }

@@ -78,7 +78,7 @@ impl Core {
             "it joins with {last} entries"
         );
         self.memberships = Memberships::new(vec![(0, Membership::default())], 0);
-        self.healing = None;
+        self.loss_recovery = None;
         self.exclusion.is_excluded = false;
         self.exclusion.untried_term = None;
         self.on_membership();

@@ -40,7 +40,7 @@ impl Core {
         if self.was_told_of_removal() || !self.memberships.current().has(self.id()) {
             return Err(ResetRefused::NotMember);
         }
-        if self.is_excluded() || self.is_healing() || self.lacks_committed() {
+        if self.is_excluded() || self.is_in_loss_recovery() || self.lacks_committed() {
             Err(ResetRefused::DataLoss)
         } else {
             Ok(())

@@ -129,15 +129,15 @@ pub(crate) enum Message {
         index: Option<u64>,
     },
     /// A node that has lost durable data asks for the receiver's term, and its leader for the index
-    /// that the node must reach (`heal.rs`).
-    HealRequest {
+    /// that the node must reach (`loss_recovery.rs`).
+    LossRecoveryRequest {
         term: u64,
         request_id: u64,
         /// The entry of the sender's membership.
         membership: u64,
     },
     /// `index` is `None` if the sender does not lead.
-    HealReply {
+    LossRecoveryReply {
         term: u64,
         request_id: u64,
         index: Option<u64>,
@@ -194,8 +194,8 @@ impl Message {
             | Self::Resting { term, .. }
             | Self::ReadIndex { term, .. }
             | Self::ReadIndexReply { term, .. }
-            | Self::HealRequest { term, .. }
-            | Self::HealReply { term, .. }
+            | Self::LossRecoveryRequest { term, .. }
+            | Self::LossRecoveryReply { term, .. }
             | Self::LeaseRequest { term, .. }
             | Self::LeaseGrant { term, .. }
             | Self::Pause { term, .. }
@@ -216,8 +216,8 @@ impl Message {
             | Self::Rest { .. }
             | Self::Resting { .. }
             | Self::LeaseGrant { .. }
-            | Self::HealRequest { .. }
-            | Self::HealReply { .. } => true,
+            | Self::LossRecoveryRequest { .. }
+            | Self::LossRecoveryReply { .. } => true,
             Self::Vote { .. }
             | Self::Append(_)
             | Self::Heartbeat { .. }
@@ -338,7 +338,7 @@ impl fmt::Display for Message {
                 let index = Answer(*index);
                 write!(f, "ReadIndexReply term={term} request={request_id} {index}")
             }
-            Self::HealRequest {
+            Self::LossRecoveryRequest {
                 term,
                 request_id,
                 membership,
@@ -346,7 +346,7 @@ impl fmt::Display for Message {
                 write!(f, "HealRequest term={term} request={request_id}")?;
                 write!(f, " members={membership}")
             }
-            Self::HealReply {
+            Self::LossRecoveryReply {
                 term,
                 request_id,
                 index,

@@ -44,7 +44,7 @@
 //! | `rank.rs` | which voter should lead; who campaigns first | not there |
 //! | `transfer_policy.rs` | when a leader transfers its leadership to a better voter | not there |
 //! | `snapshot.rs` | log compaction, a follower behind the log | 5 |
-//! | `heal.rs` | a node that has lost durable data | not there |
+//! | `loss_recovery.rs` | a node that has lost durable data | not there |
 //! | `divergence.rs` | a node that returns from an earlier copy, and the histories that follow | not there |
 //! | `exclusion.rs` | a node with the wrong directory; bootstrap | not there |
 //! | `lost_majority.rs` | a node that goes on alone | not there |
@@ -60,13 +60,13 @@ mod divergence;
 mod election;
 mod exclusion;
 mod follower;
-mod heal;
 mod health;
 mod lag;
 mod leader;
 mod leader_transfer;
 mod lease;
 mod log;
+mod loss_recovery;
 mod lost_majority;
 mod membership;
 mod message;
@@ -94,11 +94,11 @@ use std::fmt;
 use std::sync::Arc;
 
 pub(crate) use self::change::ChangeRefused;
-pub(crate) use self::heal::DataLoss;
 pub(crate) use self::health::{Delays, LIMIT_TIMEOUTS, Sample};
 pub(crate) use self::lag::{Lags, MAX_LAG_TIMEOUTS, is_much_slower};
 pub(crate) use self::leader_transfer::TransferRefused;
 pub(crate) use self::lease::lease_duration_us;
+pub(crate) use self::loss_recovery::DataLoss;
 pub(crate) use self::lost_majority::ResetRefused;
 pub(crate) use self::message::{Append, MAX_SPANS, Message, Outcome};
 pub(crate) use self::output::Output;
@@ -112,11 +112,11 @@ use self::connections::Connections;
 use self::election::ElectionTimer;
 use self::exclusion::Exclusion;
 use self::follower::LeaderContact;
-use self::heal::Healing;
 use self::health::Health;
 use self::leader_transfer::Transfers;
 use self::lease::Leases;
 use self::log::{LogId, TermSpans};
+use self::loss_recovery::LossRecovery;
 use self::membership::Memberships;
 use self::peer::Peer;
 use self::progress::Progress;
@@ -269,7 +269,7 @@ pub(crate) struct Core {
     reports: Reports,
     exclusion: Exclusion,
     /// `None` unless the node has lost durable data.
-    healing: Option<Box<Healing>>,
+    loss_recovery: Option<Box<LossRecovery>>,
 
     rng: Rng,
     now_us: u64,
@@ -281,7 +281,7 @@ pub(crate) struct Core {
 /// Entry points. Each entry point takes the time, which must not go backwards.
 impl Core {
     pub(crate) fn new(config: CoreConfig, initial: InitialState, now_us: u64) -> Self {
-        let healing = Healing::at_start(&initial, &config, now_us);
+        let loss_recovery = LossRecovery::at_start(&initial, &config, now_us);
         let commit = Commit::new(&initial);
         let memberships = Memberships::new(initial.memberships, commit.index());
         let is_sole_voter = memberships.is_sole_voter(config.id);
@@ -318,7 +318,7 @@ impl Core {
             health: Health::default(),
             reports: Reports::default(),
             exclusion: Exclusion::new(term, initial.is_as_restored),
-            healing,
+            loss_recovery,
             rng: Rng::new(config.seed),
             now_us,
             outputs: VecDeque::new(),
@@ -344,7 +344,7 @@ impl Core {
         }
         self.tick_forwarded_reads();
         self.tick_pause();
-        self.send_heal_requests();
+        self.send_loss_recovery_requests();
         if self.is_leader() {
             self.tick_leader(sizes);
         } else if now_us >= self.timer.due_us() {
@@ -361,7 +361,7 @@ impl Core {
             Some(leader) => self.leader_deadline(leader),
             None => self.timer.due_us(),
         };
-        due.min(self.heal_deadline())
+        due.min(self.loss_recovery_deadline())
             .min(self.pause_deadline())
             .min(self.forwarded_reads_deadline())
     }
@@ -450,16 +450,16 @@ impl Core {
             Message::Removed {
                 index, index_term, ..
             } => self.on_removed(index, index_term),
-            Message::HealRequest {
+            Message::LossRecoveryRequest {
                 term,
                 request_id,
                 membership,
-            } => self.on_heal_request(from, term, request_id, membership),
-            Message::HealReply {
+            } => self.on_loss_recovery_request(from, term, request_id, membership),
+            Message::LossRecoveryReply {
                 term,
                 request_id,
                 index,
-            } => self.on_heal_reply(term, request_id, index),
+            } => self.on_loss_recovery_reply(term, request_id, index),
         }
     }
 

@@ -34,7 +34,7 @@ pub(crate) enum Output {
     Install { write: u64, index: u64, term: u64 },
     /// The node has recovered all lost data, once all earlier writes are durable. Record the
     /// recovery on disk.
-    Healed { write: u64 },
+    LossRecovered { write: u64 },
     /// The node lacks entries that it had acknowledged, up to `upto` and of terms up to `term`.
     /// Record the loss on disk.
     Lost { write: u64, upto: u64, term: u64 },
@@ -80,7 +80,7 @@ impl fmt::Display for Output {
                     "write {write}: replace the log by snapshot {term}/{index}"
                 )
             }
-            Self::Healed { write } => write!(f, "write {write}: healed"),
+            Self::LossRecovered { write } => write!(f, "write {write}: healed"),
             Self::Lost { write, upto, term } => {
                 write!(f, "write {write}: lost entries up to {term}/{upto}")
             }

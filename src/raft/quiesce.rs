@@ -316,7 +316,7 @@ impl Core {
         self.follow_bare_commit(commit);
         let has_all = self.log.last() == commit && self.commit() == commit;
         let has_work = !self.writes.are_durable() || self.needs_samples();
-        if !has_all || has_work || self.is_healing() || self.is_paused() {
+        if !has_all || has_work || self.is_in_loss_recovery() || self.is_paused() {
             self.reply_to_heartbeat(from, 0);
             return;
         }

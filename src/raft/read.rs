@@ -64,8 +64,8 @@ pub(super) enum Reader {
     Own,
     /// A follower or learner that asked for its own reads.
     Peer(NodeId),
-    /// A peer that asks how far it must heal.
-    HealingPeer(NodeId),
+    /// A peer that asks how far it must catch up.
+    PeerAfterLoss(NodeId),
 }
 
 /// A read that waits for its leader's confirmation.
@@ -356,11 +356,11 @@ impl Core {
     }
 
     fn lead_read(&mut self, reader: Reader, request_id: u64) {
-        // The reply to a later request answers the earlier requests, but a healing peer waits for
-        // the reply with its own request id.
+        // The reply to a later request answers the earlier requests, but a peer in loss recovery
+        // waits for the reply with its own request id.
         let is_covered = |read: &&mut PendingRead| {
             let is_earlier = match reader {
-                Reader::HealingPeer(_) => read.request_id == request_id,
+                Reader::PeerAfterLoss(_) => read.request_id == request_id,
                 _ => read.request_id <= request_id,
             };
             read.reader == reader && is_earlier
@@ -460,9 +460,9 @@ impl Core {
                     index,
                 },
             ),
-            (Reader::HealingPeer(to), index) => self.send(
+            (Reader::PeerAfterLoss(to), index) => self.send(
                 to,
-                Message::HealReply {
+                Message::LossRecoveryReply {
                     term,
                     request_id,
                     index,

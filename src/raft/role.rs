@@ -244,7 +244,7 @@ impl Core {
             .push_back(Output::SaveVote { write, term, vote });
     }
 
-    /// Votes for this node in `term`, in place of a vote that was lost (`heal.rs`).
+    /// Votes for this node in `term`, in place of a vote that was lost (`loss_recovery.rs`).
     pub(super) fn replace_lost_vote(&mut self, term: u64) {
         self.role.vote = None; // A vote that is left on disk may not be the last one.
         self.save_vote(term, Some(self.id()));

@@ -73,7 +73,7 @@ impl Core {
                 self.outputs
                     .push_back(Output::Install { write, index, term });
                 self.on_membership();
-                self.check_healed();
+                self.check_loss_recovered();
             }
         }
         if let Some(leader) = self.leader() {

@@ -7,7 +7,7 @@
 //! | `exact` | one append to one follower, for all small pairs of logs |
 //! | `rank` | which voters should lead |
 //! | `health` | slow and hung disks, links and state machines |
-//! | `heal`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
+//! | `loss_recovery`, `divergence`, `exclusion` | nodes that lost durable data, have an earlier copy of their directory, or the wrong one |
 //! | `slow` | slow disks and far links: elections, probes, reads |
 //! | `lag` | overloaded hosts |
 //! | `hostile` | messages that no correct peer sends |
@@ -21,10 +21,10 @@ mod divergence;
 mod exact;
 mod exclusion;
 mod golden;
-mod heal;
 mod health;
 mod hostile;
 mod lag;
+mod loss_recovery;
 mod random;
 mod rank;
 mod slow;

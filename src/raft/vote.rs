@@ -5,7 +5,7 @@
 //!   `vote_persisted_before_reply.txt`).
 //! - Only for a log that is at least as up to date: last term first, then last index
 //!   (`tests/votes.rs`). A node that lost entries compares with the log it may have had
-//!   (`heal.rs`).
+//!   (`loss_recovery.rs`).
 //! - A node that hears from its leader ignores candidates of later terms and does not adopt their
 //!   term (stickiness, §4.2.3; `testdata/stickiness.txt`). So does a node that has granted its
 //!   leader a lease (`lease.rs`). An election for which the leader itself has asked is an

@@ -26,7 +26,7 @@
 //!
 //! | call | thread |
 //! |---|---|
-//! | taking or requesting the next segment, with `statfs`; truncating, replacing, healing, purging and closing the log | `disk`, or its pool |
+//! | taking or requesting the next segment, with `statfs`; truncating, replacing, purging and closing the log; ending a loss recovery | `disk`, or its pool |
 //! | writing records, votes, the commit index and the tail marker to the page cache, which can wait for a page or for ext4's journal | consensus on a quick disk; otherwise `disk`, which also takes the records' page faults |
 //! | issuing a direct write, which can wait for ext4's journal | consensus, or `ringraft-submit` where the kernel needs it; a worker of the kernel after a request of 20 ms |
 //! | the last `close` or `munmap` of a removed segment, which frees its space | the journal's thread, or the one that prepares segments |

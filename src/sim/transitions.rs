@@ -5,7 +5,7 @@
 //! `state`, `role`, `log` (the last index) and `conf` (voters, outgoing voters) are those of the
 //! node at that moment, and `group` tells several groups apart. A message that is lost, or that the
 //! node ignores, is not received. An append is split where a segment of the log ends. Messages for
-//! reads, leases, transfers, pre-votes and healing are no events.
+//! reads, leases, transfers, pre-votes and loss recovery are no events.
 //!
 //! | event | here |
 //! |---|---|

@@ -163,9 +163,9 @@ pub struct Status {
     pub hops: Vec<HopStatus>,
     /// The node's snapshots, and transfers of snapshots.
     pub snapshot: SnapshotStatus,
-    /// Whether the node is recovering from data loss: it lost acknowledged entries and is fetching
-    /// them from its peers. Until it has them it does not campaign, and does not compare candidates
-    /// with its shortened log.
+    /// Whether the node is recovering from data loss (*healing*): it lost acknowledged entries and
+    /// is fetching them from its peers. Until it has them it does not campaign, and does not
+    /// compare candidates with its shortened log.
     pub healing: bool,
     /// Whether a leader has removed the node from the group. It takes no commands and no reads but
     /// stale ones, and can be shut down. The [`members`](Status::members) are those that it knew
@@ -393,8 +393,8 @@ impl Repairs {
                 }
                 (Action::Cut, Found::Torn { .. }) => (&mut repairs.truncated_at_start, 0),
                 (Action::SetAside, _) => (&mut repairs.set_aside_at_start, 2),
-                (Action::Heal, _) => (&mut repairs.healed_at_start, 3),
-                // This describes the damage; `Heal` describes only that the log ends before it.
+                (Action::Refetch, _) => (&mut repairs.healed_at_start, 3),
+                // This describes the damage; `Refetch` describes only that the log ends before it.
                 (Action::Remove, Found::SegmentDamaged { in_use: true, .. }) => {
                     (&mut repairs.healed_at_start, 5)
                 }
@@ -407,7 +407,7 @@ impl Repairs {
         if let Some(damage) = recovered
             .data_loss
             .iter()
-            .flat_map(|heal| &heal.damage)
+            .flat_map(|loss| &loss.damage)
             .last()
         {
             let text = format!("{damage}; data lost, refetching it from the peers");

@@ -51,9 +51,9 @@ const LEASE_GRANT: u8 = 21;
 const TIMEOUT_NOW_BY_REQUEST: u8 = 22;
 /// A message of the embedder.
 pub(crate) const MEMBER_MESSAGE: u8 = 48;
-/// Set in the request id of a `READ_INDEX` or `READ_INDEX_REPLY` frame that carries a heal request
-/// or its reply. The core's request ids are below it.
-const HEALING: u64 = 1 << 63;
+/// Set in the request id of a `READ_INDEX` or `READ_INDEX_REPLY` frame that carries a loss recovery
+/// request or its reply. The core's request ids are below it.
+const LOSS_RECOVERY_BIT: u64 = 1 << 63;
 
 /// Maximum bytes that an embedder may attach to a follower's acknowledgements.
 pub(crate) const MAX_ATTACHED: usize = 64;
@@ -188,20 +188,24 @@ pub(crate) fn encode(message: &Message, head: &mut Head) -> u8 {
             head.u64s(read_index_reply(term, request_id, index));
             READ_INDEX_REPLY
         }
-        Message::HealRequest {
+        Message::LossRecoveryRequest {
             term,
             request_id,
             membership,
         } => {
-            head.u64s([term, request_id | HEALING, membership]);
+            head.u64s([term, request_id | LOSS_RECOVERY_BIT, membership]);
             READ_INDEX
         }
-        Message::HealReply {
+        Message::LossRecoveryReply {
             term,
             request_id,
             index,
         } => {
-            head.u64s(read_index_reply(term, request_id | HEALING, index));
+            head.u64s(read_index_reply(
+                term,
+                request_id | LOSS_RECOVERY_BIT,
+                index,
+            ));
             READ_INDEX_REPLY
         }
         Message::LeaseRequest {
@@ -447,10 +451,10 @@ fn replication(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
 fn read(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
     if kind == READ_INDEX {
         if let Ok([term, id, membership]) = exactly(kind, head) {
-            let request_id = id & !HEALING;
-            return match id & HEALING {
+            let request_id = id & !LOSS_RECOVERY_BIT;
+            return match id & LOSS_RECOVERY_BIT {
                 0 => Err(HeadError::Value { kind }),
-                _ => Ok(plain(Message::HealRequest {
+                _ => Ok(plain(Message::LossRecoveryRequest {
                     term,
                     request_id,
                     membership,
@@ -458,7 +462,7 @@ fn read(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
             };
         }
         let [term, request_id] = exactly(kind, head)?;
-        return match request_id & HEALING {
+        return match request_id & LOSS_RECOVERY_BIT {
             0 => Ok(plain(Message::ReadIndex { term, request_id })),
             _ => Err(HeadError::Length {
                 kind,
@@ -467,14 +471,14 @@ fn read(kind: u8, head: &[u8]) -> Result<Frame<'_>, HeadError> {
         };
     }
     let [term, id, known, index] = exactly(kind, head)?;
-    let (request_id, index) = (id & !HEALING, flag(kind, known)?.then_some(index));
-    Ok(plain(match id & HEALING {
+    let (request_id, index) = (id & !LOSS_RECOVERY_BIT, flag(kind, known)?.then_some(index));
+    Ok(plain(match id & LOSS_RECOVERY_BIT {
         0 => Message::ReadIndexReply {
             term,
             request_id,
             index,
         },
-        _ => Message::HealReply {
+        _ => Message::LossRecoveryReply {
             term,
             request_id,
             index,
@@ -627,17 +631,17 @@ mod tests {
                 request_id: 1,
                 index: None,
             },
-            Message::HealRequest {
+            Message::LossRecoveryRequest {
                 term: 7,
                 request_id: 1,
                 membership: 4,
             },
-            Message::HealReply {
+            Message::LossRecoveryReply {
                 term: 7,
                 request_id: 1,
                 index: Some(5),
             },
-            Message::HealReply {
+            Message::LossRecoveryReply {
                 term: 7,
                 request_id: 1,
                 index: None,
@@ -694,10 +698,10 @@ mod tests {
         );
     }
 
-    /// Heal requests have no frame kind of their own: the highest bit of the request id tells them
-    /// from reads.
+    /// Loss recovery requests have no frame kind of their own: the highest bit of the request id
+    /// tells them from reads.
     #[test]
-    fn heal_messages_begin_with_the_bytes_of_read_messages() {
+    fn loss_recovery_messages_begin_with_the_bytes_of_read_messages() {
         let head_of = |message: Message| {
             let mut head = Head::default();
             let kind = encode(&message, &mut head);
@@ -708,14 +712,14 @@ mod tests {
             bytes.collect::<Vec<u8>>()
         };
         let (term, request_id) = (7, 3);
-        let request = Message::HealRequest {
+        let request = Message::LossRecoveryRequest {
             term,
             request_id,
             membership: 4,
         };
         assert_eq!(head_of(request), (7, bytes(&[7, 1 << 63 | 3, 4])));
         for (index, known) in [(Some(5), [1, 5]), (None, [0, 0])] {
-            let reply = Message::HealReply {
+            let reply = Message::LossRecoveryReply {
                 term,
                 request_id,
                 index,

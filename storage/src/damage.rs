@@ -35,7 +35,7 @@ impl std::fmt::Display for Damage {
 ///   entry committed in earlier terms.
 ///
 /// If [`DataLoss::vote_lost`], the vote has to be settled before that. Then call
-/// [`Log::healed`](crate::Log::healed).
+/// [`Log::end_loss_recovery`](crate::Log::end_loss_recovery).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DataLoss {

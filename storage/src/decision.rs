@@ -5,8 +5,8 @@
 //! `recovery/repair.rs` acts.
 //!
 //! The rule for the end of the log: if a marker says that the missing record was flushed, a durable
-//! record is damaged, and the log is refused or healed. If no marker does, the place is the torn
-//! end of writes that were never acknowledged, and is cut.
+//! record is damaged, and the log is refused, or cut and refetched. If no marker does, the place is
+//! the torn end of writes that were never acknowledged, and is cut.
 
 use std::fmt;
 
@@ -93,7 +93,7 @@ pub enum Found {
     /// content.
     CopyDamaged,
     /// The file `heal` is damaged: how much has to be refetched is unknown.
-    HealDamaged,
+    LossFileDamaged,
     /// The log has flushed through a journal, which is lost.
     JournalMissing,
 }
@@ -109,7 +109,7 @@ pub enum Action {
     Cut,
     /// Cuts off, or gives up, data that was durable. The node does not campaign until it has
     /// refetched it.
-    Heal,
+    Refetch,
     /// Writes the damaged part again, from intact data.
     Rewrite,
     /// Removes the file.
@@ -120,9 +120,9 @@ pub enum Action {
     Refuse,
 }
 
-/// The action for each finding. With `heal`, damaged durable data may be given up, because the
-/// peers have it.
-pub fn decide(found: &Found, heal: bool) -> Action {
+/// The action for each finding. With `accept_data_loss`, damaged durable data may be given up,
+/// because the peers have it.
+pub fn decide(found: &Found, accept_data_loss: bool) -> Action {
     match found {
         Found::Unfinished => Action::Remove,
         Found::Unknown => Action::Keep,
@@ -138,16 +138,16 @@ pub fn decide(found: &Found, heal: bool) -> Action {
             leftovers: true, ..
         } => Action::Erase,
         Found::Torn { .. } => Action::Cut,
-        Found::Damaged { .. } if heal => Action::Heal,
+        Found::Damaged { .. } if accept_data_loss => Action::Refetch,
         Found::Damaged { .. } => Action::Refuse,
-        Found::SegmentDamaged { .. } | Found::Unrecoverable if heal => Action::Remove,
+        Found::SegmentDamaged { .. } | Found::Unrecoverable if accept_data_loss => Action::Remove,
         Found::SegmentDamaged { .. } | Found::Unrecoverable => Action::Refuse,
-        Found::MetaDamaged | Found::JournalMissing if heal => Action::Heal,
+        Found::MetaDamaged | Found::JournalMissing if accept_data_loss => Action::Refetch,
         Found::MetaDamaged | Found::JournalMissing => Action::Refuse,
         Found::SealDamaged { .. } | Found::CopyDamaged => Action::Rewrite,
         // The file still says that something is missing: the node campaigns again once it has
         // everything.
-        Found::HealDamaged => Action::Heal,
+        Found::LossFileDamaged => Action::Refetch,
         Found::Covered { .. } | Found::AfterDamage => Action::Remove,
         Found::AfterTornSegment | Found::AfterTruncation => Action::Remove,
         Found::TruncationBegun { .. } => Action::Cut,
@@ -178,8 +178,8 @@ impl Decision {
         }
     }
 
-    /// The decision on a node that may heal from its peers.
-    pub(crate) fn healing(file: impl Into<String>, found: Found) -> Decision {
+    /// The decision on a node that may refetch lost data from its peers.
+    pub(crate) fn refetching(file: impl Into<String>, found: Found) -> Decision {
         Decision {
             file: file.into(),
             action: decide(&found, true),
@@ -251,7 +251,7 @@ impl fmt::Display for Found {
             Found::MetaDamaged => write!(f, "term and vote are lost"),
             Found::JournalMissing => write!(f, "missing, with any number of records and votes"),
             Found::CopyDamaged => write!(f, "one of its two copies is damaged"),
-            Found::HealDamaged => {
+            Found::LossFileDamaged => {
                 write!(f, "damaged, how much has to be refetched is unknown")
             }
         }
@@ -264,7 +264,7 @@ impl fmt::Display for Action {
             Action::Keep => "kept",
             Action::Erase => "leftovers erased",
             Action::Cut => "cut there",
-            Action::Heal => "to be refetched from the peers",
+            Action::Refetch => "to be refetched from the peers",
             Action::Rewrite => "rewritten",
             Action::Remove => "removed",
             Action::SetAside => "set aside",

@@ -43,7 +43,7 @@ pub struct Options {
     /// can be refetched. A node with other voters, by the membership in its directory, always cuts
     /// them off and refetches them from its peers; [`crate::Recovered::data_loss`] says what is
     /// missing, and what the node must not do until it has it again. Default: false.
-    pub heal: bool,
+    pub accept_data_loss: bool,
     /// Whether a new directory replaces one that is permanently lost. Nothing tells what the old
     /// one acknowledged, so the new one is created with [`crate::Recovered::data_loss`]: everything
     /// may be missing, and the vote is lost. Has no effect on a directory that already holds a log.
@@ -70,7 +70,7 @@ impl Default for Options {
             flush: FlushBackend::Auto,
             snapshot_chunk_bytes: 64 << 10,
             initial_membership: None,
-            heal: false,
+            accept_data_loss: false,
             replaces: false,
             created_us: 0,
             machine: MachineFormat::default(),
@@ -88,7 +88,7 @@ impl std::fmt::Debug for Options {
             .field("flush", &self.flush)
             .field("snapshot_chunk_bytes", &self.snapshot_chunk_bytes)
             .field("founding", &self.initial_membership)
-            .field("heal", &self.heal)
+            .field("accept_data_loss", &self.accept_data_loss)
             .field("replaces", &self.replaces)
             .field("machine", &self.machine)
             .field("on_complete", &self.on_complete.is_some())

@@ -74,7 +74,7 @@ struct Options {
 
 /// Longest uninterrupted turn of one nemesis.
 const MAX_TURN: Duration = Duration::from_secs(15);
-/// Approximate time to heal, read and check after the last fault of a turn.
+/// Approximate time to end the faults, read and check after the last fault of a turn.
 const TURN_OVERHEAD: Duration = Duration::from_millis(700);
 
 fn main() -> ExitCode {

@@ -1,4 +1,4 @@
-//! One round: workload and faults, healing, final reads, conclusion.
+//! One round: workload and faults, the end of the faults, final reads, conclusion.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ pub(crate) enum Conclusion {
     Failed(String),
 }
 
-/// Injects faults for `span`, at least one, then heals the cluster and checks what the clients
+/// Injects faults for `span`, at least one, then ends them and checks what the clients
 /// observed.
 pub(crate) fn run(
     world: &mut World,
@@ -86,7 +86,7 @@ pub(crate) fn run(
     let members = (setup.nodes, setup.groups);
     let workload = Workload::start(world.clients, members, round, rng.next());
     let injected = inject_until(world, nemesis, &mut rng, end, summary);
-    let injected = injected.and_then(|()| world.heal());
+    let injected = injected.and_then(|()| world.end_faults());
     // Leaves time for delayed consequences to show.
     let injected = injected.and_then(|()| sleep(Duration::from_millis(100)));
     let injected = injected.and_then(|()| world.cluster().check_health());
@@ -172,7 +172,7 @@ fn inject_until(
         if Instant::now() >= end {
             return Ok(());
         }
-        world.heal()?;
+        world.end_faults()?;
         sleep(rng.millis(50, 400))?;
     }
 }

@@ -1,4 +1,4 @@
-//! Everything a nemesis can act on (hosts, disks, nodes), and how faults are healed.
+//! Everything a nemesis can act on (hosts, disks, nodes), and how faults are ended.
 
 use std::path::PathBuf;
 
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// Ends all faults and waits until every node accepts a write.
-    pub(crate) fn heal(&mut self) -> Fallible<()> {
+    pub(crate) fn end_faults(&mut self) -> Fallible<()> {
         self.network.heal()?;
         self.cluster().restore()?;
         self.cluster().wait_until_ready()

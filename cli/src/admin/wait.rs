@@ -1,7 +1,7 @@
 //! Waits until a group is in a certain state: for scripts.
 //!
 //! For `--member`, the member must answer at its own address, follow the leader, have applied what
-//! the leader had when the command began, and be neither healing nor about to vote again.
+//! the leader had when the command began, and be neither in loss recovery nor about to vote again.
 
 use std::thread;
 use std::time::{Duration, Instant};

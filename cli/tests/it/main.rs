@@ -34,7 +34,7 @@ use storage::{
 const RECORDS: u64 = 60;
 
 /// The data directory of a node with one group: three segments with 60 records of terms 1 and 2.
-/// The node bootstrapped it alone, so it cannot heal.
+/// The node bootstrapped it alone, so it cannot recover from data loss.
 struct Node {
     data: tempfile::TempDir,
 }
@@ -495,9 +495,9 @@ fn repair_can_forget_a_data_loss() {
     let node = Node::new();
     let (file, at) = node.place(40);
     node.flip(&file, at);
-    let mut healing = options();
-    healing.heal = true;
-    let (log, found) = node.open(healing).expect("it heals");
+    let mut accepting = options();
+    accepting.accept_data_loss = true;
+    let (log, found) = node.open(accepting).expect("it heals");
     assert_eq!(found.data_loss.expect("it heals").upto, 60);
     log.close().expect("closed");
     let output = node.text(&["log", "verify"], 1);

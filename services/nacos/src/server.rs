@@ -64,7 +64,8 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Setup {
     /// Most of them.
     pub options: Options,
-    /// The members follow the list of servers, and a lost directory heals by itself. On by default.
+    /// The members follow the list of servers, and a lost directory is recovered automatically. On
+    /// by default.
     pub follows_list: bool,
     /// The host by which the list names this server, if that is not where it listens
     /// (`nacos.server.ip`).

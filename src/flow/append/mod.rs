@@ -279,7 +279,7 @@ impl<D: Dir> Append<D> {
                 }),
                 LogOperation::Install { index, term } => log.reset_to(index, term),
                 // The refetched entries precede this write in the ring, and so are durable first.
-                LogOperation::Healed => log.healed(),
+                LogOperation::LossRecovered => log.end_loss_recovery(),
                 LogOperation::Lost { upto, term } => log.lost_records(upto, term),
                 LogOperation::Purge { before } => log.purge_before(before).map(drop),
                 LogOperation::Nothing => Ok(()),

@@ -113,7 +113,7 @@ impl Engine {
         self.ask_for_unconfirmed_time(now_us, slot.from, &message);
         // The entries that name the initial members' directories change no voter, so the peer asks
         // the right voters.
-        if let Message::HealRequest { membership, .. } = &mut message
+        if let Message::LossRecoveryRequest { membership, .. } = &mut message
             && public_index(&self.membership()) == 0
         {
             *membership = self.core.membership().0.max(*membership);

@@ -80,7 +80,7 @@ impl Engine {
     /// Forgets the members, once no message of a member is left.
     pub(super) fn wait_to_join(&mut self, now_us: u64) {
         self.events.forget_membership();
-        self.end_healing();
+        self.end_loss_recovery();
         self.members.learn(Arc::default());
         self.step(now_us, |core, _| core.wait_to_join(now_us));
     }

@@ -72,7 +72,7 @@ pub(crate) enum Event<'a> {
     Appended(&'a [u8]),
     SnapshotInstalled,
     /// This node has completed its recovery from data loss.
-    Healed,
+    LossRecovered,
     /// This node begins a departure.
     Leaving(Departure),
     /// No message of a former peer is left on the ring `in_small`.
@@ -317,7 +317,7 @@ impl LifeCycle {
             Event::Appended(_) if self.flags.is_written => false,
             Event::Appended(records) => self.note_content(content_of(records, &self.housekeeping)),
             Event::SnapshotInstalled => self.note_content(Content::ClientCommand),
-            Event::Healed => {
+            Event::LossRecovered => {
                 self.flags.replaces = false;
                 false
             }

@@ -383,9 +383,9 @@ impl Cluster {
                     node.disk.push(write, Write::Install(log));
                     assert_eq!(node.log.chain(index), self.committed.chain(index));
                 }
-                Output::Healed { write } => {
-                    node.disk.push(write, Write::Healed);
-                    self.on_healed(id);
+                Output::LossRecovered { write } => {
+                    node.disk.push(write, Write::LossRecovered);
+                    self.on_loss_recovered(id);
                 }
                 Output::Commit { index } => {
                     self.on_commit(id, index);

@@ -2,7 +2,7 @@
 //! that.
 
 use super::exact::NoSizes;
-use super::heal::{initial, outputs, started};
+use super::loss_recovery::{initial, outputs, started};
 use crate::raft::log::LogId;
 use crate::raft::tests::{ids, node_id};
 use crate::raft::{Append, Core, InitialState, Membership, Message, Outcome, Output, Role};
@@ -165,7 +165,7 @@ fn an_uncommitted_entry_that_conflicts_is_only_ignored() {
 }
 
 #[test]
-fn a_follower_heals_that_lacks_what_it_has_acknowledged() {
+fn a_follower_that_lacks_what_it_has_acknowledged_begins_loss_recovery() {
     let mut core = with_log(5, 0);
     let lost = receive(&mut core, heartbeat(1, 8));
     let is_recorded = |output: &Output| {

@@ -117,8 +117,8 @@ fn run(world: &mut World) {
     });
     assert!(committed + 10 <= world.cluster.committed.last());
     assert!(reads < world.count("reads"), "no read was answered");
-    let is_healed = |node: &Node| node.disk.lost.is_none();
-    assert!(world.cluster.nodes.values().all(is_healed));
+    let has_recovered = |node: &Node| node.disk.lost.is_none();
+    assert!(world.cluster.nodes.values().all(has_recovered));
 
     // An idle group keeps its leader. For each follower it sends one heartbeat and one reply, and
     // as much again for a lease. Messages that were reordered and repeated have arrived by then.

@@ -84,7 +84,7 @@ impl<D: Dir> Group<D> {
         let changes = Arc::new(Changes::new(wakers.limits.clone(), wakers.reply.clone()));
         let (events, event_writer) = event_log(changes.clone());
         let (role, mut role_writer) = published_role(changes.clone());
-        role_writer.set_healing(context.recovered.data_loss.is_some());
+        role_writer.set_in_loss_recovery(context.recovered.data_loss.is_some());
         let peer_files = Arc::new(UpdateRequest::new(
             wakers.network.clone(),
             wakers.transfer.clone(),

@@ -28,7 +28,7 @@ pub(crate) struct NewCommit {
 }
 
 /// A log as it counts towards a commit. A node may have several: after its disk has lost data, the
-/// node votes by its former log until it has healed.
+/// node votes by its former log until it has recovered from its data loss.
 pub(crate) struct LogCopy<'a> {
     pub(crate) id: NodeId,
     pub(crate) model: &'a LogModel,

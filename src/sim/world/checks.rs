@@ -29,7 +29,7 @@ impl World<'_> {
             Task::FinishFlush | Task::Flush => self.schedule_flush(at),
             Task::Write if work > 0 => {
                 self.on_write(at, &findings)?;
-                self.check_healed(at);
+                self.check_loss_recovered(at);
             }
             Task::Background if work > 0 => self.check_repaired(at),
             Task::Consensus if work > 0 => {
@@ -176,11 +176,12 @@ impl World<'_> {
         node.repaired = repairs.repaired;
     }
 
-    /// Notes when the node has durably recorded that it is healed.
-    fn check_healed(&mut self, at: Replica) {
+    /// Notes when the node has durably recorded that it has recovered from its data loss.
+    fn check_loss_recovered(&mut self, at: Replica) {
         let node = &mut self.nodes[at];
-        let may_heal = [Some(Damage::Corrupt), Some(Damage::Rejoining)].contains(&node.damaged);
-        if !may_heal || node.lost_log.is_none() {
+        let may_have_loss =
+            [Some(Damage::Corrupt), Some(Damage::Rejoining)].contains(&node.damaged);
+        if !may_have_loss || node.lost_log.is_none() {
             return;
         }
         let names = node.disk.list("").unwrap_or_default();

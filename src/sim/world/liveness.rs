@@ -359,8 +359,8 @@ impl World<'_> {
             && self.nodes.of_group(group).enumerate().all(is_told)
     }
 
-    /// No request is open, every rejoining node is healed, and all intact nodes are healthy and
-    /// have applied the same entries.
+    /// No request is open, every rejoining node has recovered its data, and all intact nodes are
+    /// healthy and have applied the same entries.
     fn is_settled(&self, group: usize) -> bool {
         let (clients, reference) = (&self.groups[group].clients, &self.groups[group].reference);
         // Queries through the log may follow the last entry of the reference history.

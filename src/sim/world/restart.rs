@@ -275,7 +275,8 @@ impl World<'_> {
             )?;
         }
         self.counts.add("path: node started healing");
-        // Until it is healed, the node counts towards commits with the log that it had.
+        // Until it has recovered from its data loss, the node counts towards commits with the log
+        // that it had.
         let model = &node.seen.log;
         node.lost_log
             .get_or_insert_with(|| (model.clone(), last_durable.durable));

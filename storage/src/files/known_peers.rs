@@ -10,7 +10,7 @@
 //! Under its old id it could vote twice, or be counted for entries that it no longer has. Its new
 //! incarnation gives it away, but only to a node that remembers the old one. So each incarnation is
 //! recorded here, durably, before anything that the peer says counts. A peer that declares its data
-//! lost, and heals, permanently replaces its old incarnation.
+//! lost, and recovers it, permanently replaces its old incarnation.
 //!
 //! The list cannot be rebuilt from anything else: with an empty one this node would accept a wiped
 //! peer, and the two could elect a leader that lacks entries which the peer had acknowledged. So

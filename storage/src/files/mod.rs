@@ -8,7 +8,7 @@
 //! | `list` | `start_list` | the list of members with which the node was last started |
 //! | `meta` | `meta`, `commit`, `needs_journal` | term, vote, an unfinished truncation or reset; the commit index; whether the log needs the journal |
 //! | `peers` | `known_peers` | the incarnation of each peer's directory |
-//! | `heal` | `heal` | durable data that was lost and is not refetched yet |
+//! | `heal` | `data_loss` | durable data that was lost and is not refetched yet |
 //! | `excluded` | `exclusion` | why the node takes no part |
 //! | `settings` | `settings` | what the state machine was configured with |
 //! | `holds` | `holds` | the named subscribers for which the log is kept |
@@ -23,9 +23,9 @@
 pub(crate) mod clock;
 pub(crate) mod commit;
 pub(crate) mod creation;
+pub(crate) mod data_loss;
 pub(crate) mod exclusion;
 pub(crate) mod generation;
-pub(crate) mod heal;
 pub(crate) mod holds;
 pub(crate) mod host;
 pub(crate) mod identity;

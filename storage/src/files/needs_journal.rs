@@ -101,11 +101,11 @@ pub(crate) fn clear_if<D: Dir>(
     file.sync().doing("flush", &path)
 }
 
-/// Whether the log in `dir` lacks its journal, after any replay. Without peers to `heal` from, that
-/// is an error.
-pub(crate) fn is_missing<D: Dir>(dir: &D, heal: bool) -> Result<bool, StorageError> {
+/// Whether the log in `dir` lacks its journal, after any replay. Without peers
+/// (`accept_data_loss`), that is an error.
+pub(crate) fn is_missing<D: Dir>(dir: &D, accept_data_loss: bool) -> Result<bool, StorageError> {
     let is_missing = read(dir, "")?.is_some();
-    if is_missing && !heal {
+    if is_missing && !accept_data_loss {
         let detail = format!(
             "{MISSING}; put the files `journal-*` back beside this folder. Otherwise a node with peers heals when it starts; on a \
              single node restore a backup, or give these records up with `ringraft repair --unsafe-accept-shorter-log`"

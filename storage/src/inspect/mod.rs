@@ -64,7 +64,7 @@ pub struct Inspection {
     /// The file `peers`: the nodes that have connected, with the incarnations of their directories.
     pub peers: SmallFile<Membership>,
     /// The file `heal`.
-    pub heal: SmallFile<DataLoss>,
+    pub data_loss: SmallFile<DataLoss>,
     /// The file `excluded`.
     pub excluded: Option<Exclusion>,
     /// The cause in that file, if there is one.
@@ -76,7 +76,7 @@ pub struct Inspection {
     /// The outcome of opening the log on a node without peers. A damaged file `peers` prevents the
     /// start in any case.
     pub alone: Outcome,
-    /// The outcome of opening the log on a node that can heal from its peers.
+    /// The outcome of opening the log on a node that can refetch lost data from its peers.
     pub with_peers: Outcome,
     /// The notes of the feed that are lost, one line each. The log and the state do not depend on
     /// them.
@@ -115,9 +115,9 @@ impl Inspection {
         lines.extend(self.identity.problem("identity"));
         lines.extend(self.meta.problem());
         lines.extend(self.peers.problem("peers"));
-        lines.extend(self.heal.problem("heal"));
-        if let Some(heal) = self.heal.value() {
-            lines.push(match heal.upto {
+        lines.extend(self.data_loss.problem("heal"));
+        if let Some(loss) = self.data_loss.value() {
+            lines.push(match loss.upto {
                 0 => "heal: the vote is lost and not settled yet".to_owned(),
                 u64::MAX => {
                     "heal: the log may lack records that it acknowledged; how many is unknown"
@@ -161,7 +161,7 @@ impl Inspection {
             (Outcome::Empty, _) => &[],
         };
         let of_files = decisions.iter().filter(|decision| {
-            let damage = matches!(decision.action, Action::Heal | Action::Rewrite)
+            let damage = matches!(decision.action, Action::Refetch | Action::Rewrite)
                 || matches!(
                     decision.found,
                     Found::SegmentDamaged { .. } | Found::Unrecoverable
@@ -182,8 +182,8 @@ impl Inspection {
         aside.map(|decision| set_aside(&decision.file)).collect()
     }
 
-    /// Returns the outcome of opening the log at the next start. Whether the node has peers to heal
-    /// from follows from [`Inspection::membership`].
+    /// Returns the outcome of opening the log at the next start. Whether the node has peers to
+    /// refetch lost data from follows from [`Inspection::membership`].
     pub fn next_start(&self) -> &Outcome {
         let own = self.identity.value().map(|file| &file.identity);
         match (&self.membership, own) {
@@ -364,10 +364,10 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
     let ids = identity.value().map(|file| &file.identity);
     let incarnation = ids.map(|ids| ids.incarnation);
     let incarnation = incarnation.or(meta.effective_slot().map(|slot| slot.incarnation));
-    let heal = small::heal(dir, has("heal"), incarnation)?;
+    let data_loss = small::data_loss(dir, has("heal"), incarnation)?;
     let excluded = Exclusion::read(dir, &names)?;
     let segments = segment::all(dir, incarnation)?;
-    let healing = !matches!(heal, SmallFile::Missing);
+    let has_lost_data = !matches!(data_loss, SmallFile::Missing);
     let folder = match ids {
         Some(ids) => Some(scan_snapshots(dir, ids)?),
         None => None,
@@ -381,11 +381,11 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
         Some(folder) => folder.decisions().to_vec(),
         None => Vec::new(),
     };
-    let outcome = |heal| {
+    let outcome = |accept_data_loss| {
         let (Some(ids), Some(folder)) = (ids, &folder) else {
             return Ok(without_identity(dir, &identity, &meta, &segments));
         };
-        outcome(dir, ids, &meta, folder, heal, healing)
+        outcome(dir, ids, &meta, folder, accept_data_loss, has_lost_data)
     };
     let (alone, with_peers) = (outcome(false)?, outcome(true)?);
     let (snapshot, _) = folder
@@ -407,7 +407,7 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
         membership,
         meta,
         peers,
-        heal,
+        data_loss,
         excluded,
         exclusion_cause: excluded
             .map(|_| ExclusionCause::read(dir))
@@ -485,18 +485,18 @@ fn outcome<D: Dir>(
     identity: &Identity,
     meta: &MetaReport,
     folder: &FolderScan<ReadOnly<D>>,
-    heal: bool,
-    healing: bool,
+    accept_data_loss: bool,
+    has_lost_data: bool,
 ) -> Result<Outcome, StorageError> {
-    let decided = needs_journal::is_missing(dir, heal).and_then(|lacks_journal| {
-        let healing = healing || lacks_journal;
-        let mut outcome = decide(dir, identity, meta, folder, heal, healing)?;
+    let decided = needs_journal::is_missing(dir, accept_data_loss).and_then(|lacks_journal| {
+        let has_lost_data = has_lost_data || lacks_journal;
+        let mut outcome = decide(dir, identity, meta, folder, accept_data_loss, has_lost_data)?;
         if let Outcome::Opens {
             lost, decisions, ..
         } = &mut outcome
         {
             if lacks_journal {
-                decisions.push(Decision::healing("journal", Found::JournalMissing));
+                decisions.push(Decision::refetching("journal", Found::JournalMissing));
             }
             let lacks_meta = dir
                 .open(META_NAME)
@@ -520,8 +520,8 @@ fn decide<D: Dir>(
     identity: &Identity,
     meta: &MetaReport,
     folder: &FolderScan<ReadOnly<D>>,
-    heal: bool,
-    healing: bool,
+    accept_data_loss: bool,
+    has_lost_data: bool,
 ) -> Result<Outcome, StorageError> {
     let covered = folder.covered();
     let empty = |(index, _): (u64, u64), lost| Outcome::Opens {
@@ -533,31 +533,33 @@ fn decide<D: Dir>(
     };
     let slot = meta.effective_slot();
     let single_copy = meta.slots.contains(&None);
-    if slot.is_none() && !heal {
+    if slot.is_none() && !accept_data_loss {
         let detail = "both copies of term and vote are damaged";
         return Err(StorageError::corrupt(&dir.path("meta"), 0, detail));
     }
     let begun = match slot.and_then(|slot| slot.reset_to) {
-        Some(begun) if heal && single_copy && reset::has_records_after(dir, begun)? => None,
+        Some(begun) if accept_data_loss && single_copy && reset::has_records_after(dir, begun)? => {
+            None
+        }
         begun => begun,
     };
     if let Some(begun) = begun {
         return match reset::unfinished_reset(dir, begun, single_copy, folder) {
-            Err(StorageError::Corrupt { .. }) if heal => {
+            Err(StorageError::Corrupt { .. }) if accept_data_loss => {
                 Ok(empty(covered.unwrap_or_default(), Some(u64::MAX)))
             }
             target => Ok(empty(target?, None)),
         };
     }
-    if !heal {
+    if !accept_data_loss {
         reset::check_front(dir, folder)?;
     }
     let truncation = slot
         .and_then(|slot| slot.truncate_after)
         .map(|after| TruncationIntent { after, single_copy });
     let rules = Rules {
-        heal,
-        healing,
+        accept_data_loss,
+        has_lost_data,
         snapshot: covered,
     };
     let plan = plan::make_plan(dir, identity, truncation, rules)?;

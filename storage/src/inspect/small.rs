@@ -3,7 +3,7 @@
 use super::Vote;
 use crate::damage::DataLoss;
 use crate::error::StorageError;
-use crate::files::heal;
+use crate::files::data_loss;
 use crate::files::host::HostIdentity;
 use crate::files::identity::IdentityFile;
 use crate::files::known_peers;
@@ -133,7 +133,7 @@ pub(super) fn peers<D: Dir>(dir: &D, there: bool) -> Result<SmallFile<Membership
     }
 }
 
-pub(super) fn heal<D: Dir>(
+pub(super) fn data_loss<D: Dir>(
     dir: &D,
     there: bool,
     incarnation: Option<Incarnation>,
@@ -142,12 +142,12 @@ pub(super) fn heal<D: Dir>(
         return Ok(SmallFile::Missing);
     }
     let incarnation = incarnation.unwrap_or(Incarnation::NONE);
-    match heal::read_file(dir, incarnation) {
+    match data_loss::read_file(dir, incarnation) {
         // An identity that cannot be read has a report of its own.
-        Ok(Some(_)) if matches!(heal::is_leftover(dir, incarnation), Ok(true)) => {
+        Ok(Some(_)) if matches!(data_loss::is_leftover(dir, incarnation), Ok(true)) => {
             Ok(SmallFile::Missing)
         }
-        Ok(Some((heal, _))) => Ok(SmallFile::Intact(heal)),
+        Ok(Some((loss, _))) => Ok(SmallFile::Intact(loss)),
         Ok(None) => Ok(SmallFile::Damaged(
             "how much has to be refetched is unknown".to_owned(),
         )),

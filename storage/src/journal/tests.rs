@@ -469,13 +469,13 @@ fn a_log_that_cannot_be_restored_stays_closed_and_the_others_open() {
 }
 
 #[test]
-fn a_log_with_an_unreadable_page_heals_after_a_replay() {
+fn a_log_with_an_unreadable_page_recovers_its_data_after_a_replay() {
     let left = journaled().0.power_cut(Loss::All);
     left.make_unreadable(SEGMENT, 4096).expect("it is there");
     replay(&left).expect("replayed");
     assert!(files(&left).is_empty());
     let options = Options {
-        heal: true,
+        accept_data_loss: true,
         ..small()
     };
     let opened = Log::open(left.folder("group-1"), options, CLUSTER, GROUP, NODE);

@@ -8,8 +8,8 @@
 
 use crate::error::{Doing, StorageError};
 use crate::files::creation::Creation;
+use crate::files::data_loss;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
-use crate::files::heal;
 use crate::files::identity::IdentityFile;
 use crate::files::start_list::StartList;
 use crate::medium::Dir;
@@ -42,7 +42,7 @@ impl<D: Dir> LifeCycleFiles<D> {
         self.rewrite(cluster_id, None, Some(list))?;
         // After a crash here, the next start removes the file.
         let (dir, sync) = self.snapshots.dir();
-        heal::remove(dir, sync)
+        data_loss::remove(dir, sync)
     }
 
     /// Makes this the directory of an initial member of another group. The log must be empty, and
@@ -69,7 +69,7 @@ impl<D: Dir> LifeCycleFiles<D> {
         creation.has_changed_cluster |= file.identity.cluster_id != cluster_id;
         creation.gave_up_with = gave_up_with;
         if gave_up_with.is_some() {
-            creation.replaces |= heal::begin_giving_up(dir, file.identity.incarnation, sync)?;
+            creation.replaces |= data_loss::begin_giving_up(dir, file.identity.incarnation, sync)?;
         }
         (file.identity.cluster_id, file.initial_membership) = (cluster_id, initial_membership);
         file.publish(dir, creation, sync)?;

@@ -17,7 +17,7 @@
 //! `tests/truncate.rs` cuts the power before every single operation of this.
 
 use crate::error::{Doing, StorageError};
-use crate::files::heal;
+use crate::files::data_loss;
 use crate::files::meta::MetaState;
 use crate::log::Log;
 use crate::log::segment::segment_name;
@@ -157,33 +157,35 @@ impl<D: Dir> Log<D> {
         Ok(())
     }
 
-    /// Records, durably, that the data loss is healed: the log is complete again, and the vote is
-    /// settled ([`DataLoss`](crate::DataLoss)).
+    /// Records, durably, that the loss recovery has ended: the log is complete again, and the vote
+    /// is settled ([`DataLoss`](crate::DataLoss)).
     ///
     /// Waits until the refetched records are durable.
     ///
     /// # Errors
-    /// A write or flush failed. The next start may then find the directory still healing, which is
-    /// safe.
-    pub fn healed(&mut self) -> Result<(), StorageError> {
+    /// A write or flush failed. The next start may then find the directory still in loss recovery,
+    /// which is safe.
+    pub fn end_loss_recovery(&mut self) -> Result<(), StorageError> {
         self.check()?;
         let result = self
             .flush_all()
-            .and_then(|()| heal::remove(&self.dir, self.sync));
+            .and_then(|()| data_loss::remove(&self.dir, self.sync));
         self.poison_on_error(result)
     }
 
     /// Records that the log lacks records that the node had acknowledged, up to `upto` and of terms
     /// up to `term`: it is an earlier copy. Every start reports that as
-    /// [`Recovered::data_loss`](crate::Recovered::data_loss), until [`healed`](Log::healed). Not
-    /// for a log that is healing already. Durable when it returns.
+    /// [`Recovered::data_loss`](crate::Recovered::data_loss), until
+    /// [`end_loss_recovery`](Log::end_loss_recovery). Not for a log that is in loss recovery
+    /// already. Durable when it returns.
     ///
     /// # Errors
     /// A write or flush failed.
     pub fn lost_records(&mut self, upto: u64, term: u64) -> Result<(), StorageError> {
         self.check()?;
         let incarnation = self.identity.incarnation;
-        let result = heal::create_for_lost_records(&self.dir, (upto, term), incarnation, self.sync);
+        let result =
+            data_loss::create_for_lost_records(&self.dir, (upto, term), incarnation, self.sync);
         self.poison_on_error(result)
     }
 }

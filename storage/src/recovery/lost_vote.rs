@@ -3,7 +3,7 @@
 use crate::damage::{Damage, LostRecords};
 use crate::decision::{Decision, Found};
 use crate::error::{Doing, StorageError};
-use crate::files::heal::HealFile;
+use crate::files::data_loss::LossFile;
 use crate::files::identity::Identity;
 use crate::files::meta::{META_LEN, META_NAME, Meta, MetaState, Vote};
 use crate::medium::{Dir, File};
@@ -36,18 +36,18 @@ pub(crate) fn reset_without_snapshot(found: &StorageError) -> LostRecords {
 
 /// Creates a new meta file after both copies of term and vote were lost: with the highest term in
 /// any record, and a vote for the node itself, so that it votes for no other candidate in that
-/// term. It may have voted in later terms too; `healing` records that first.
+/// term. It may have voted in later terms too; `loss_file` records that first.
 pub(crate) fn remake_meta<D: Dir>(
     dir: &D,
     identity: &Identity,
     snapshot: Option<(u64, u64)>,
     options: &Options,
-    healing: &mut HealFile<D>,
+    loss_file: &mut LossFile<D>,
     found: &StorageError,
 ) -> Result<Decision, StorageError> {
     let rules = Rules {
-        heal: true,
-        healing: healing.is_some(),
+        accept_data_loss: true,
+        has_lost_data: loss_file.is_some(),
         snapshot,
     };
     let term = plan::make_plan(dir, identity, None, rules)?.term;
@@ -62,7 +62,7 @@ pub(crate) fn remake_meta<D: Dir>(
         index: None,
         detail,
     };
-    healing.record_vote_loss(term, damage)?;
+    loss_file.record_vote_loss(term, damage)?;
 
     let path = dir.path(META_TEMPORARY);
     let file = dir
@@ -91,5 +91,5 @@ pub(crate) fn remake_meta<D: Dir>(
     if options.sync {
         dir.sync_dir("").doing("flush the directory of", &path)?;
     }
-    Ok(Decision::healing(META_NAME, Found::MetaDamaged))
+    Ok(Decision::refetching(META_NAME, Found::MetaDamaged))
 }

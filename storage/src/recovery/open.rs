@@ -7,9 +7,9 @@
 //! # The rules of a start
 //!
 //! The walk over the records ends at the offset `p`, where it expects the index `e`. `flushed` is
-//! the highest `flushed_index` of the valid markers from `p` on. *Refuse / heal* means that an only
-//! voter refuses to start, unless it has `Options::heal`. A node with other voters writes the file
-//! `heal`, and continues with the shorter log.
+//! the highest `flushed_index` of the valid markers from `p` on. *Refuse / accept the loss* means
+//! that an only voter refuses to start, unless it has `Options::accept_data_loss`. A node with
+//! other voters writes the file `heal`, and continues with the shorter log.
 //!
 //! **At `p`**, a start expects a marker with `end_index = e - 1`. After a seal, the next segment
 //! must *connect*: begin with `e`, after the same term. Without a later segment the log ends, and
@@ -22,18 +22,19 @@
 //! - If `flushed < e`, the tail is torn and unacknowledged. Cut at `p`, remove later segments back
 //!   to front, and erase after `p`.
 //! - If `e <= flushed` and the next segment connects, rewrite the seal.
-//! - Otherwise a cut could undo a committed entry: refuse with file, offset and index / heal by
-//!   that cut. If a snapshot covers `e`, heal from the first later segment whose `base` it reaches,
-//!   or else with a new log after it.
+//! - Otherwise a cut could undo a committed entry: refuse with file, offset and index / accept the
+//!   loss by that cut. If a snapshot covers `e`, continue from the first later segment whose `base`
+//!   it reaches, or else with a new log after it.
 //! - An unreadable record counts as `e <= flushed`, since a power failure leaves sectors readable.
 //!   Without a marker after it, `upto` is unknown.
 //! - A record with another version and a valid checksum is no damage: refuse.
 //!
 //! **Segments.** A header that is damaged, or has another length than its file, means refuse /
-//! heal: remove the segment, after which later ones no longer connect. If the log ends before it
-//! and it has no marker of its own, it was a spare, and the removal loses nothing. If it precedes
-//! the first good segment and no snapshot reaches that one, healing begins a new log at 1, or after
-//! the snapshot. No segment in use also means refuse / heal with a new log.
+//! accept the loss: remove the segment, after which later ones no longer connect. If the log ends
+//! before it and it has no marker of its own, it was a spare, and the removal loses nothing. If it
+//! precedes the first good segment and no snapshot reaches that one, accepting the loss begins a
+//! new log at 1, or after the snapshot. No segment in use also means refuse / accept the loss with
+//! a new log.
 //!
 //! A header with another cluster, group or version, or another number than its file name, is
 //! refused. Unfinished spares (`.tmp`) are removed. So are finished ones, which may hold records
@@ -44,14 +45,15 @@
 //!
 //! - `truncate_after = k`: end the walk at `k`, remove later segments back to front, erase, and
 //!   then clear the intent.
-//! - One bad slot is rewritten from the other. A node with other voters heals its vote, because a
-//!   power failure tears no sector, and so no slot. If the good slot requests a truncation and the
-//!   log continues after it, that had finished: refuse / heal, ignoring it.
-//! - Both slots bad, or no file: refuse / heal, with a lost vote. To prevent a second vote, write
-//!   the log's highest term and a vote for the node itself. Without the file `upto` is unknown,
-//!   since the following flag may have been set.
-//! - "Needs the journal": any records and votes may be missing. Refuse / heal, with a lost vote and
-//!   an unknown `upto`; then clear the flag.
+//! - One bad slot is rewritten from the other. A node with other voters treats its vote as lost,
+//!   because a power failure tears no sector, and so no slot. If the good slot requests a
+//!   truncation and the log continues after it, that had finished: refuse / accept the loss,
+//!   ignoring it.
+//! - Both slots bad, or no file: refuse / accept the loss, with a lost vote. To prevent a second
+//!   vote, write the log's highest term and a vote for the node itself. Without the file `upto` is
+//!   unknown, since the following flag may have been set.
+//! - "Needs the journal": any records and votes may be missing. Refuse / accept the loss, with a
+//!   lost vote and an unknown `upto`; then clear the flag.
 //!
 //! **Identities** exist nowhere else. So a start refuses two bad copies of `host`, `identity` or
 //! `peers`; groups without `host`; records, snapshots, a term or a vote without `identity`; and the
@@ -67,13 +69,13 @@
 //! `.bad` stay. Then the log is compared with the newest sound snapshot:
 //!
 //! - A gap before the log means lost state: refuse, naming the missing records and bad snapshots /
-//!   heal with a new log after the snapshot, or at 1 without one.
+//!   accept the loss with a new log after the snapshot, or at 1 without one.
 //! - A log that ends before the snapshot, or has another term at its index, is replaced. An install
 //!   was interrupted, or those records were never durable here.
 //! - A log that begins right after it, after another term, is refused: both were committed.
 //! - A replacement by index `i` in `meta` is completed, by the newest snapshot if that is later. If
 //!   none reaches `i`, it is a gap with an unknown `upto`. With one bad slot and a log that
-//!   continues after `i`, it had finished: refuse / heal, ignoring it.
+//!   continues after `i`, it had finished: refuse / accept the loss, ignoring it.
 //!
 //! **Unreadable places** are pages of 4 KiB. The page cache fails a whole folio, which may be many
 //! pages, so after an error each page is read again with direct I/O (`medium/bad_sector.rs`). On a
@@ -99,8 +101,8 @@ use crate::decision::{Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;
 use crate::files::creation::Creation;
+use crate::files::data_loss::{self, LOSS_FILE_NAME, LossFile};
 use crate::files::exclusion::Exclusion;
-use crate::files::heal::{self, HEAL_NAME, HealFile};
 use crate::files::host;
 use crate::files::identity::{IDENTITY_NAME, Identity, IdentityFile};
 use crate::files::known_peers::{KnownPeers, PEERS_NAME};
@@ -171,13 +173,13 @@ impl<D: Dir> Log<D> {
 
         let mut known_peers = KnownPeers::open(dir.clone(), &names, options.sync)?;
         skip_command::finish(&dir, &names, &mut known_peers)?;
-        if let Some(at) = names.iter().position(|name| name == HEAL_NAME)
-            && heal::is_leftover(&dir, identity.incarnation)?
+        if let Some(at) = names.iter().position(|name| name == LOSS_FILE_NAME)
+            && data_loss::is_leftover(&dir, identity.incarnation)?
         {
-            heal::remove(&dir, options.sync)?;
+            data_loss::remove(&dir, options.sync)?;
             names.remove(at);
         }
-        let healing = HealFile::read(&dir, &names, &identity, options.sync)?;
+        let loss_file = LossFile::read(&dir, &names, &identity, options.sync)?;
         let snapshots = scan_folder(&dir, &identity, &options, &lock)?;
         // A stored membership that is older than the log may be wrong about this. Then the node
         // refuses to start, or waits for peers that are gone; it never serves a log that lacks
@@ -186,13 +188,13 @@ impl<D: Dir> Log<D> {
             snapshots.newest.as_ref(),
             identity_file.initial_membership.as_ref(),
         );
-        options.heal |=
+        options.accept_data_loss |=
             !stored.is_some_and(|members| members.votes_alone(node_id, identity.incarnation));
         let recovery = Options {
             sync,
             ..options.clone()
         };
-        let mut opening = Opening::new(dir, recovery, identity, healing, snapshots)?;
+        let mut opening = Opening::new(dir, recovery, identity, loss_file, snapshots)?;
         let mut loaded = opening.load()?;
         let committed = opening.confirm_commit(&loaded)?;
         opening.repair_copies((&identity_file, copies), &mut known_peers)?;
@@ -201,7 +203,7 @@ impl<D: Dir> Log<D> {
         let Opening {
             dir,
             identity,
-            healing,
+            loss_file,
             snapshots,
             meta,
             ..
@@ -230,7 +232,7 @@ impl<D: Dir> Log<D> {
             term_runs: std::mem::take(&mut loaded.notes.term_spans),
             memberships: std::mem::take(&mut loaded.notes.memberships),
             decisions: std::mem::take(&mut loaded.decisions),
-            data_loss: healing.into_data_loss(vote),
+            data_loss: loss_file.into_data_loss(vote),
             excluded: Exclusion::read(&dir, &names)?,
             is_new,
         };
@@ -265,7 +267,7 @@ struct Opening<D: Dir> {
     dir: D,
     options: Options,
     identity: Identity,
-    healing: HealFile<D>,
+    loss_file: LossFile<D>,
     snapshots: FolderScan<D>,
     meta: Meta<D::File>,
     /// One of the two copies of term and vote is damaged.
@@ -297,7 +299,7 @@ impl<D: Dir> Opening<D> {
         dir: D,
         options: Options,
         identity: Identity,
-        mut healing: HealFile<D>,
+        mut loss_file: LossFile<D>,
         snapshots: FolderScan<D>,
     ) -> Result<Self, StorageError> {
         let mut found = Vec::new();
@@ -306,24 +308,24 @@ impl<D: Dir> Opening<D> {
             let file = dir.open(META_NAME).doing("open", &path)?;
             Meta::open(file, identity.incarnation)
         };
-        let lacks_journal = needs_journal::is_missing(&dir, options.heal)?;
+        let lacks_journal = needs_journal::is_missing(&dir, options.accept_data_loss)?;
         if lacks_journal {
-            healing.record_journal_loss(needs_journal::MISSING)?;
-            found.push(Decision::healing("journal", Found::JournalMissing));
+            loss_file.record_journal_loss(needs_journal::MISSING)?;
+            found.push(Decision::refetching("journal", Found::JournalMissing));
         }
-        if options.heal && needs_journal::is_lost(&dir)? {
+        if options.accept_data_loss && needs_journal::is_lost(&dir)? {
             let detail = "the file is missing or unreadable, so it is unknown whether a journal is missing too";
-            healing.record_journal_loss(detail)?;
+            loss_file.record_journal_loss(detail)?;
         }
         let (meta, bad_slot) = match open_meta() {
-            Err(lost) if options.heal && lost_vote::is_loss(&lost) => {
+            Err(lost) if options.accept_data_loss && lost_vote::is_loss(&lost) => {
                 let covered = snapshots.covered();
                 let remade = lost_vote::remake_meta(
                     &dir,
                     &identity,
                     covered,
                     &options,
-                    &mut healing,
+                    &mut loss_file,
                     &lost,
                 )?;
                 found.push(remade);
@@ -331,11 +333,11 @@ impl<D: Dir> Opening<D> {
             }
             opened => opened?,
         };
-        healing.vote_term = meta.state().vote.term;
-        if bad_slot && options.heal {
+        loss_file.vote_term = meta.state().vote.term;
+        if bad_slot && options.accept_data_loss {
             // No power failure damages a sector. So this may have been the newer copy, and a vote
             // in it is lost.
-            healing.record_slot_loss()?;
+            loss_file.record_slot_loss()?;
         }
         if bad_slot {
             // A slot is part of a page, and a part of an unreadable page cannot be written.
@@ -348,7 +350,7 @@ impl<D: Dir> Opening<D> {
             dir,
             options,
             identity,
-            healing,
+            loss_file,
             snapshots,
             meta,
             bad_slot,
@@ -389,7 +391,7 @@ impl<D: Dir> Opening<D> {
         let unfinished = match self.meta.state().reset_to {
             // A single copy may be out of date: ignore it if the log has outgrown it.
             Some(unfinished)
-                if self.options.heal
+                if self.options.accept_data_loss
                     && self.bad_slot
                     && reset::has_records_after(&self.dir, unfinished)? =>
             {
@@ -418,7 +420,7 @@ impl<D: Dir> Opening<D> {
                 self.replace_log(at, decisions)?
             }
         };
-        self.healing.finish_cut()?;
+        self.loss_file.finish_cut()?;
         loaded.decisions.extend(snapshot_decisions);
         Ok(loaded)
     }
@@ -426,8 +428,8 @@ impl<D: Dir> Opening<D> {
     /// The snapshot (index and term) that replaces the log, after a stop in the middle of that.
     fn reset_target(&mut self, unfinished: (u64, u64)) -> Result<(u64, u64), StorageError> {
         match reset::unfinished_reset(&self.dir, unfinished, self.bad_slot, &self.snapshots) {
-            Err(lost @ StorageError::Corrupt { .. }) if self.options.heal => {
-                self.healing
+            Err(lost @ StorageError::Corrupt { .. }) if self.options.accept_data_loss => {
+                self.loss_file
                     .record_loss(lost_vote::reset_without_snapshot(&lost), 0)?;
                 Ok(self.snapshots.covered().unwrap_or_default())
             }
@@ -437,7 +439,7 @@ impl<D: Dir> Opening<D> {
 
     /// Recovers the log from its segments.
     fn recover(&mut self) -> Result<Recovery<D::File>, StorageError> {
-        if !self.options.heal {
+        if !self.options.accept_data_loss {
             reset::check_front(&self.dir, &self.snapshots)?;
         }
         let state = self.meta.state();
@@ -451,7 +453,7 @@ impl<D: Dir> Opening<D> {
             truncation,
             self.snapshots.covered(),
             &self.options,
-            &mut self.healing,
+            &mut self.loss_file,
         )?;
         match repaired {
             Repaired::Log(loaded) => {
@@ -530,8 +532,8 @@ impl<D: Dir> Opening<D> {
             let found = Decision::new(PEERS_NAME, Found::CopyDamaged);
             self.found.push(found);
         }
-        if self.healing.damaged {
-            let found = Decision::new(HEAL_NAME, Found::HealDamaged);
+        if self.loss_file.damaged {
+            let found = Decision::new(LOSS_FILE_NAME, Found::LossFileDamaged);
             self.found.push(found);
         }
         Ok(())
@@ -613,9 +615,9 @@ fn create<D: Dir>(dir: &D, options: &Options, identity: Identity) -> Result<(), 
     let mut segment_factory = segment_factory(dir, options, &identity, 1);
     segment_factory.begin_log(identity.incarnation, 1, 0)?;
     if options.replaces {
-        heal::create_for_replacement(dir, identity.incarnation, sync)?;
+        data_loss::create_for_replacement(dir, identity.incarnation, sync)?;
     } else {
-        heal::remove(dir, sync)?; // Left by an interrupted creation.
+        data_loss::remove(dir, sync)?; // Left by an interrupted creation.
     }
     if sync {
         // The parents of the directory are up to the application, except for the name of the

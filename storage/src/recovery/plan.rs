@@ -6,8 +6,9 @@
 //! the two apart:
 //! - None says that the missing record was flushed: this is the torn end of writes that were never
 //!   acknowledged. The log is cut there.
-//! - One does: a durable record is damaged. The log is refused. A node with peers ([`Rules::heal`])
-//!   cuts it there instead, and refetches what it lost ([`LostRecords`]).
+//! - One does: a durable record is damaged. The log is refused. A node with peers
+//!   ([`Rules::accept_data_loss`]) cuts it there instead, and refetches what it lost
+//!   ([`LostRecords`]).
 //!
 //! ```text
 //!            ┌ the records end here: index e
@@ -45,9 +46,9 @@ pub(crate) struct TruncationIntent {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rules {
     /// Durable records that are damaged may be cut off, because the peers have them.
-    pub(crate) heal: bool,
+    pub(crate) accept_data_loss: bool,
     /// An earlier start cut durable records off, and they are not refetched yet.
-    pub(crate) healing: bool,
+    pub(crate) has_lost_data: bool,
     /// Index and term up to which the newest intact snapshot covers the log.
     pub(crate) snapshot: Option<(u64, u64)>,
 }
@@ -102,7 +103,7 @@ pub(crate) fn make_plan<D: Dir>(
     truncation: Option<TruncationIntent>,
     rules: Rules,
 ) -> Result<RecoveryPlan<D::File>, StorageError> {
-    let scan = scan_segments(dir, identity, rules.heal)?;
+    let scan = scan_segments(dir, identity, rules.accept_data_loss)?;
     if scan.candidates.is_empty() {
         return plan_without_segments(dir, identity, rules, scan);
     }
@@ -110,7 +111,8 @@ pub(crate) fn make_plan<D: Dir>(
     let covered = rules.covered();
     let base = scan.candidates[0].header.base;
     // An intent in a single copy may be out of date: ignore one that the log has outgrown.
-    let truncation = truncation.filter(|t| !(rules.heal && t.single_copy && t.after < base - 1));
+    let truncation =
+        truncation.filter(|t| !(rules.accept_data_loss && t.single_copy && t.after < base - 1));
     if let Some(TruncationIntent { after, .. }) = truncation
         && after < base - 1
     {
@@ -119,7 +121,7 @@ pub(crate) fn make_plan<D: Dir>(
         let path = scan.candidates[0].file.path();
         return Err(StorageError::corrupt(path, 0, detail));
     }
-    if rules.heal && base > covered + 1 {
+    if rules.accept_data_loss && base > covered + 1 {
         let damage = missing_front(&scan, base, covered);
         let tail = scan_tail(&scan, 0, RECORDS_AT, incarnation)?;
         return Ok(plan_new_log(scan, rules, Some(damage), tail));
@@ -258,7 +260,7 @@ impl<D: Dir> LogReader<'_, D> {
         if !goes_on || !self.truncation.is_some_and(|t| t.single_copy) {
             return Ok(false);
         }
-        if self.rules.heal {
+        if self.rules.accept_data_loss {
             return Ok(true);
         }
         let detail = format!(
@@ -336,7 +338,7 @@ impl<D: Dir> LogReader<'_, D> {
             });
             return Ok(None);
         }
-        let decision = refuse_or_heal(candidate, &log.at, flushed, self.rules)?;
+        let decision = refuse_or_refetch(candidate, &log.at, flushed, self.rules)?;
         log.decisions.push(decision);
         Ok(Some(End::Damaged { flushed }))
     }
@@ -344,7 +346,7 @@ impl<D: Dir> LogReader<'_, D> {
 
 /// A durable record is missing, or one that may have been durable: an error, unless the peers have
 /// it.
-fn refuse_or_heal<F: File>(
+fn refuse_or_refetch<F: File>(
     candidate: &Candidate<F>,
     at: &Walk,
     flushed: u64,
@@ -356,8 +358,8 @@ fn refuse_or_heal<F: File>(
         offset,
         flushed,
     };
-    let decision = if rules.heal {
-        Decision::healing(&*candidate.name, found)
+    let decision = if rules.accept_data_loss {
+        Decision::refetching(&*candidate.name, found)
     } else {
         Decision::new(&*candidate.name, found)
     };
@@ -449,7 +451,7 @@ fn remove_damaged_segments<F: File>(
         let offset = segment.offset;
         let found = Found::SegmentDamaged { offset, in_use };
         scan.decisions
-            .push(Decision::healing(&*segment.name, found));
+            .push(Decision::refetching(&*segment.name, found));
         if in_use && damage.is_none() {
             damage = Some(segment.damage());
         }
@@ -489,14 +491,14 @@ fn plan_without_segments<D: Dir>(
     scan: SegmentScan<D::File>,
 ) -> Result<RecoveryPlan<D::File>, StorageError> {
     let detail = "no segment is in use, although the directory held a log";
-    if !rules.heal && !rules.healing {
+    if !rules.accept_data_loss && !rules.has_lost_data {
         return Err(StorageError::corrupt(&dir.path("log"), 0, detail));
     }
     let damage = match scan.damaged.first() {
         Some(damaged) => Some(damaged.damage()),
         // The first segment is created once the file `heal` is durable: a stop between the two is
         // no new loss.
-        None if rules.healing => None,
+        None if rules.has_lost_data => None,
         None => Some(Damage {
             file: "log".into(),
             offset: 0,
@@ -534,7 +536,7 @@ fn plan_new_log<F: File>(
         .collect();
     names.sort_unstable();
     for name in names {
-        decisions.push(Decision::healing(&*name, Found::Unrecoverable));
+        decisions.push(Decision::refetching(&*name, Found::Unrecoverable));
         remove.push(name);
     }
     remove.reverse();

@@ -36,8 +36,9 @@ pub struct Recovered {
     pub memberships: Vec<Membership>,
     /// The findings and actions of recovery, file by file.
     pub decisions: Vec<Decision>,
-    /// Durable data that the directory has lost. Until [`Log::healed`](crate::Log::healed) the node
-    /// does not campaign, and compares candidates with the log that it may have had.
+    /// Durable data that the directory has lost. Until
+    /// [`Log::end_loss_recovery`](crate::Log::end_loss_recovery) the node does not campaign, and
+    /// compares candidates with the log that it may have had.
     pub data_loss: Option<DataLoss>,
     /// A peer refused this directory. The node takes no part until the operator decides.
     pub excluded: Option<Exclusion>,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::decision::Decision;
 use crate::error::{Doing, StorageError};
-use crate::files::heal::HealFile;
+use crate::files::data_loss::LossFile;
 use crate::files::identity::Identity;
 use crate::files::patch::patch;
 use crate::identifiers::Incarnation;
@@ -39,24 +39,24 @@ pub(crate) enum Repaired<F> {
 }
 
 /// Reads the log in `dir`, repairs it and makes all of it durable. Lost records are recorded in
-/// `healing` first.
+/// `loss_file` first.
 pub(crate) fn recover<D: Dir>(
     dir: &D,
     identity: &Identity,
     truncation: Option<TruncationIntent>,
     snapshot: Option<(u64, u64)>,
     options: &Options,
-    healing: &mut HealFile<D>,
+    loss_file: &mut LossFile<D>,
 ) -> Result<Repaired<D::File>, StorageError> {
     let rules = Rules {
-        heal: options.heal,
-        healing: healing.is_some(),
+        accept_data_loss: options.accept_data_loss,
+        has_lost_data: loss_file.is_some(),
         snapshot,
     };
     let (sync, incarnation) = (options.sync, identity.incarnation);
     let mut plan = plan::make_plan(dir, identity, truncation, rules)?;
     if let Some(lost) = plan.lost.take() {
-        healing.record_loss(lost, plan.term)?;
+        loss_file.record_loss(lost, plan.term)?;
     }
     if plan.keep.is_empty() {
         return Ok(Repaired::Nothing(plan.decisions));

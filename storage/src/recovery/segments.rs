@@ -1,8 +1,8 @@
 //! Opens the segment files of a directory, and sorts them into segments in use, spares and damaged
 //! ones.
 //!
-//! Nothing is changed and no record is read here. A damaged header is an error, unless the log may
-//! heal from its peers. Then `plan.rs` decides what the segment may have held.
+//! Nothing is changed and no record is read here. A damaged header is an error, unless the log
+//! accepts data loss. Then `plan.rs` decides what the segment may have held.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl<F: File> DamagedSegment<F> {
 pub(crate) struct SegmentScan<F> {
     /// The segments in use, in order.
     pub(crate) candidates: Vec<Candidate<F>>,
-    /// Always empty if the log may not heal.
+    /// Always empty if the log accepts no data loss.
     pub(crate) damaged: Vec<DamagedSegment<F>>,
     pub(crate) to_remove: Vec<String>,
     pub(crate) decisions: Vec<Decision>,
@@ -119,11 +119,11 @@ pub(crate) struct SegmentScan<F> {
     pub(crate) next_seq: u64,
 }
 
-/// Opens all segment files. With `heal`, a segment with a damaged header is no error.
+/// Opens all segment files. With `accept_data_loss`, a segment with a damaged header is no error.
 pub(crate) fn scan_segments<D: Dir>(
     dir: &D,
     identity: &Identity,
-    heal: bool,
+    accept_data_loss: bool,
 ) -> Result<SegmentScan<D::File>, StorageError> {
     let mut found = SegmentScan {
         candidates: Vec::new(),
@@ -149,7 +149,7 @@ pub(crate) fn scan_segments<D: Dir>(
         };
         let (header, file) = match open_segment(dir, &full) {
             Ok(opened) => opened,
-            Err(StorageError::Corrupt { offset, detail, .. }) if heal => {
+            Err(StorageError::Corrupt { offset, detail, .. }) if accept_data_loss => {
                 found.next_seq = found.next_seq.max(seq + 1);
                 let damaged = DamagedSegment::open(dir, full, seq, (offset, detail))?;
                 found.damaged.push(damaged);

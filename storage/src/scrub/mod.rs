@@ -72,8 +72,9 @@ pub struct Progress {
     /// Damage that was found. The rest of the segment is skipped in this pass, unless the damage is
     /// repaired ([`Scrub::start_repair`]) and the place read again ([`Scrub::recheck`]).
     ///
-    /// Until then the node must not vouch for that record. A restart with [`crate::Options::heal`]
-    /// heals it too: it cuts the log there and refetches the rest.
+    /// Until then the node must not vouch for that record. A restart with
+    /// [`crate::Options::accept_data_loss`] recovers the record too: it cuts the log there and
+    /// refetches the rest.
     pub damage: Option<Damage>,
     /// A segment file of the log was removed from its folder. Its records are lost when the process
     /// ends.

@@ -76,24 +76,25 @@ fn open_damaged(
 }
 
 #[test]
-fn a_node_heals_if_its_stored_membership_has_other_voters() {
-    let heals = |initial_membership, snapshot| match open_damaged(initial_membership, snapshot) {
-        Ok(found) => {
-            assert_eq!(found.data_loss.map(|loss| loss.upto), Some(10));
-            true
-        }
-        Err(StorageError::Corrupt { index, .. }) => {
-            assert_eq!(index, Some(8));
-            false
-        }
-        Err(error) => panic!("{error}"),
-    };
-    assert!(!heals(Some(alone()), None));
-    assert!(heals(Some(three()), None));
-    assert!(heals(None, None), "whoever joined has peers");
+fn a_node_accepts_data_loss_if_its_stored_membership_has_other_voters() {
+    let accepts_loss =
+        |initial_membership, snapshot| match open_damaged(initial_membership, snapshot) {
+            Ok(found) => {
+                assert_eq!(found.data_loss.map(|loss| loss.upto), Some(10));
+                true
+            }
+            Err(StorageError::Corrupt { index, .. }) => {
+                assert_eq!(index, Some(8));
+                false
+            }
+            Err(error) => panic!("{error}"),
+        };
+    assert!(!accepts_loss(Some(alone()), None));
+    assert!(accepts_loss(Some(three()), None));
+    assert!(accepts_loss(None, None), "whoever joined has peers");
     // The members have changed since the group was bootstrapped.
-    assert!(heals(Some(alone()), Some(three())));
-    assert!(!heals(Some(three()), Some(alone())));
+    assert!(accepts_loss(Some(alone()), Some(three())));
+    assert!(!accepts_loss(Some(three()), Some(alone())));
 }
 
 /// Appends a record with the members of `index`.

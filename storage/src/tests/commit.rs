@@ -84,11 +84,11 @@ fn the_commit_index_does_not_apply_to_records_in_the_place_of_damaged_ones() {
     let eighth = RECORDS_AT as usize + batch(1, 7, 1, 100).len();
     let flip = |bytes: &mut [u8]| bytes[eighth + 60] ^= 1;
     left.damage(&segment_name(1), flip).expect("damaged");
-    let healing = Options {
-        heal: true,
+    let accepting = Options {
+        accept_data_loss: true,
         ..small()
     };
-    let (mut log, _) = Log::open(left.clone(), healing, CLUSTER, GROUP, NODE).expect("it heals");
+    let (mut log, _) = Log::open(left.clone(), accepting, CLUSTER, GROUP, NODE).expect("it heals");
     assert_eq!((log.last(), log.committed()), (7, 7));
     log.append_some(5, 2, 50);
     log.flush();

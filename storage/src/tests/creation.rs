@@ -2,8 +2,8 @@
 //! member list, and of a loss found at run time.
 
 use super::*;
+use crate::files::data_loss::{self, LOSS_FILE_NAME};
 use crate::files::exclusion::Mismatch;
-use crate::files::heal::{self, HEAL_NAME};
 use crate::files::small_file::replace_file;
 use crate::identifiers::Incarnation;
 use crate::inspect::{ReadOnly, SmallFile, inspect_in};
@@ -94,7 +94,7 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_bootstrapping() {
     };
     let with_damaged_file = |dir: &Memory| {
         let log = initial_member(dir);
-        replace_file(dir, HEAL_NAME, 64, &[7; 64], &[0], true).expect("written");
+        replace_file(dir, LOSS_FILE_NAME, 64, &[7; 64], &[0], true).expect("written");
         log
     };
     let give_up = |log: &mut Log<Memory>| log.life_cycle_files().give_up_bootstrapping(CLUSTER, 5);
@@ -109,7 +109,7 @@ fn a_loss_ends_exactly_when_the_directory_has_given_up_bootstrapping() {
         with_power_cuts(prepare, give_up, |left, _| {
             let inspection = inspect_in(&ReadOnly::of(left.clone())).expect("readable");
             let (log, found) = reopen(left);
-            let is_missing = matches!(inspection.heal, SmallFile::Missing);
+            let is_missing = matches!(inspection.data_loss, SmallFile::Missing);
             assert_eq!(is_missing, found.data_loss.is_none());
             let creation = log.life_cycle_files().creation().expect("sound");
             assert_eq!(
@@ -131,7 +131,7 @@ fn a_start_ends_the_loss_of_a_replacement_that_has_given_up_and_keeps_a_later_on
     let log = replacement(&memory);
     let given_up = log.life_cycle_files().give_up_bootstrapping(CLUSTER, 5);
     given_up.expect("written");
-    heal::create_for_replacement(&memory, log.identity().incarnation, true).expect("written");
+    data_loss::create_for_replacement(&memory, log.identity().incarnation, true).expect("written");
     drop(log);
     let (mut log, found) = reopen(&memory);
     assert_eq!(found.data_loss, None);

@@ -57,7 +57,7 @@ fn an_intact_directory_has_no_damage() {
     );
     let peers = seen.peers.value().map(ToString::to_string);
     assert_eq!(peers.as_deref(), Some("1 (0xb), 3 (0x21)"));
-    assert_eq!(seen.heal, SmallFile::Missing);
+    assert_eq!(seen.data_loss, SmallFile::Missing);
     let segments: Vec<_> = seen
         .segments
         .iter()
@@ -151,7 +151,7 @@ fn a_torn_tail_is_not_damage() {
 }
 
 #[test]
-fn a_healing_directory_is_reported() {
+fn a_directory_in_loss_recovery_is_reported() {
     let (memory, log) = settled();
     let last = log.last();
     let left = memory.power_cut(Loss::All);
@@ -224,7 +224,7 @@ fn the_prediction_matches_the_next_start_for_any_damaged_byte() {
         let upto = found
             .data_loss
             .as_ref()
-            .map(|heal| heal.upto)
+            .map(|loss| loss.upto)
             .filter(|&upto| upto > 0);
         assert_eq!((*last, *lost), (log.last(), upto), "{name} at {at}");
         if found.data_loss.is_some() {

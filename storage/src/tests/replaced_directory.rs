@@ -6,7 +6,7 @@ use crate::simulated::memory::{Fault, Loss};
 
 fn open_replacement(dir: &Memory) -> Opened {
     let options = Options {
-        heal: true,
+        accept_data_loss: true,
         replaces: true,
         ..small()
     };
@@ -14,7 +14,7 @@ fn open_replacement(dir: &Memory) -> Opened {
 }
 
 #[test]
-fn a_replacement_directory_starts_healing() {
+fn a_replacement_directory_starts_loss_recovery() {
     let mut steps = 0;
     loop {
         let memory = Memory::new(5);
@@ -27,12 +27,12 @@ fn a_replacement_directory_starts_healing() {
         drop(made);
         for seed in 0..8 {
             // Wherever it stopped, the next start either creates the directory again, or finds it
-            // healing.
+            // in loss recovery.
             let left = memory.power_cut(Loss::Random(seed));
             let (_, found) = open_replacement(&left).expect("it is made anew, or there");
-            let heal = found.data_loss.expect("it heals");
-            assert_eq!((heal.upto, heal.vote_lost), (u64::MAX, true), "{steps}");
-            assert!(heal.replaces && heal.damage.is_empty(), "{steps}: {heal:?}");
+            let loss = found.data_loss.expect("it heals");
+            assert_eq!((loss.upto, loss.vote_lost), (u64::MAX, true), "{steps}");
+            assert!(loss.replaces && loss.damage.is_empty(), "{steps}: {loss:?}");
             assert_eq!((found.vote.term, found.last_index), (0, 0));
         }
         if is_made {
@@ -54,7 +54,7 @@ fn an_existing_directory_is_not_declared_lost() {
 }
 
 #[test]
-fn without_the_option_a_new_directory_does_not_heal() {
+fn without_the_option_a_new_directory_begins_no_loss_recovery() {
     let mut unfinished = 0;
     for step in 0.. {
         let memory = Memory::new(5);
@@ -72,12 +72,12 @@ fn without_the_option_a_new_directory_does_not_heal() {
 }
 
 #[test]
-fn healing_lasts_across_restarts_until_it_is_complete() {
+fn loss_recovery_lasts_across_restarts_until_it_is_complete() {
     let memory = Memory::new(5);
     drop(open_replacement(&memory).expect("made"));
     let (mut log, found) = open_with(&memory, true).expect("sound");
     assert!(found.data_loss.expect("it heals still").replaces);
-    log.healed().expect("forgotten");
+    log.end_loss_recovery().expect("forgotten");
     drop(log);
     let (_, found) = open_replacement(&memory.power_cut(Loss::All)).expect("sound");
     assert_eq!(found.data_loss, None);

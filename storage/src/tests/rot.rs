@@ -1,9 +1,9 @@
-//! Tests of bit rot: durable data is damaged. With peers the log is cut and heals, without them it
-//! is refused. A node that has less than it acknowledged always reports it.
+//! Tests of bit rot: durable data is damaged. With peers the log is cut and refetched, without them
+//! it is refused. A node that has less than it acknowledged always reports it.
 
 use super::*;
 use crate::decision::{Action, Found};
-use crate::files::heal::HEAL_NAME;
+use crate::files::data_loss::LOSS_FILE_NAME;
 use crate::files::identity::IDENTITY_NAME;
 use crate::files::known_peers::PEERS_NAME;
 use crate::files::meta::META_NAME;
@@ -15,12 +15,15 @@ use crate::{Damage, DataLoss};
 
 pub(super) type Opened = Result<(Log<Memory>, Recovered), StorageError>;
 
-pub(super) fn open_with(dir: &Memory, heal: bool) -> Opened {
-    let options = Options { heal, ..small() };
+pub(super) fn open_with(dir: &Memory, accept_data_loss: bool) -> Opened {
+    let options = Options {
+        accept_data_loss,
+        ..small()
+    };
     Log::open(dir.clone(), options, CLUSTER, GROUP, NODE)
 }
 
-fn heal(dir: &Memory) -> (Log<Memory>, Recovered) {
+fn open_after_loss(dir: &Memory) -> (Log<Memory>, Recovered) {
     open_with(dir, true).expect("it opens and heals")
 }
 
@@ -51,9 +54,9 @@ pub(super) fn settled() -> (Memory, Log<Memory>) {
 }
 
 fn damage(found: &Recovered) -> (DataLoss, Damage) {
-    let heal = found.data_loss.clone().expect("it heals");
-    let damage = heal.damage.first().cloned().expect("it was found now");
-    (heal, damage)
+    let loss = found.data_loss.clone().expect("it heals");
+    let damage = loss.damage.first().cloned().expect("it was found now");
+    (loss, damage)
 }
 
 #[test]
@@ -64,7 +67,7 @@ fn a_damaged_record_is_cut_off_and_refetched() {
     flip(&left, &segment_name(1), at + 60);
     assert!(try_open(&left).is_err(), "without peers it is refused");
 
-    let (mut log, found) = heal(&left);
+    let (mut log, found) = open_after_loss(&left);
     assert_eq!(log.contents(), in_term(1, 4, 1));
     let (loss, bad) = damage(&found);
     assert_eq!((loss.upto, loss.term, loss.vote_lost), (last, 3, false));
@@ -73,12 +76,12 @@ fn a_damaged_record_is_cut_off_and_refetched() {
         (segment_name(1), at, Some(5))
     );
     assert!(bad.detail.contains("checksum"), "{}", bad.detail);
-    let healed: Vec<_> = found
+    let recovered: Vec<_> = found
         .decisions
         .iter()
-        .filter(|d| d.action == Action::Heal)
+        .filter(|d| d.action == Action::Refetch)
         .collect();
-    assert_eq!(healed.len(), 1, "{:?}", found.decisions);
+    assert_eq!(recovered.len(), 1, "{:?}", found.decisions);
     assert!(
         found
             .decisions
@@ -97,7 +100,7 @@ fn a_damaged_record_is_cut_off_and_refetched() {
     assert_eq!((loss.upto, loss.term, loss.damage), (last, 3, vec![]));
     log.append_some(last - 7, 1, 500);
     log.flush();
-    log.healed().expect("removed");
+    log.end_loss_recovery().expect("removed");
     drop(log);
     let (log, found) = try_open(&left.power_cut(Loss::All)).expect("sound");
     assert_eq!(found.data_loss, None);
@@ -105,7 +108,7 @@ fn a_damaged_record_is_cut_off_and_refetched() {
 }
 
 #[test]
-fn a_torn_tail_needs_no_healing() {
+fn a_torn_tail_needs_no_loss_recovery() {
     let memory = Memory::new(3);
     let mut log = open(&memory);
     log.append_some(7, 1, 200);
@@ -113,13 +116,18 @@ fn a_torn_tail_needs_no_healing() {
     log.append_some(3, 1, 200);
     let left = memory.power_cut(Loss::Nothing);
     flip(&left, &segment_name(1), offset_of(&log, 9) + 60);
-    let (log, found) = heal(&left);
+    let (log, found) = open_after_loss(&left);
     assert_eq!((log.last(), found.data_loss), (8, None));
-    assert!(!left.list("").expect("listed").contains(&HEAL_NAME.into()));
+    assert!(
+        !left
+            .list("")
+            .expect("listed")
+            .contains(&LOSS_FILE_NAME.into())
+    );
 }
 
 #[test]
-fn a_power_failure_before_any_step_of_healing_is_safe() {
+fn a_power_failure_before_any_step_of_loss_recovery_is_safe() {
     for what in ["record", "header", "first header", "all headers"] {
         let (memory, log) = settled();
         let (last, border) = (log.last(), log.segments[1].view.base);
@@ -149,7 +157,7 @@ fn a_power_failure_before_any_step_of_healing_is_safe() {
             let outcome = open_with(&memory, true);
             for seed in 0..12 {
                 let left = memory.power_cut(Loss::Random(seed));
-                let (mut log, found) = heal(&left);
+                let (mut log, found) = open_after_loss(&left);
                 let loss = found.data_loss.expect("it never forgets");
                 assert_eq!(loss.upto, last, "{what}, step {step}, seed {seed}");
                 assert_eq!(log.contents(), in_term(1, kept, 1), "{what}, step {step}");
@@ -172,17 +180,17 @@ fn a_power_failure_before_any_step_of_healing_is_safe() {
 }
 
 #[test]
-fn a_power_failure_before_any_step_of_completing_the_healing_is_safe() {
+fn a_power_failure_before_any_step_of_completing_loss_recovery_is_safe() {
     let (memory, log) = settled();
     let bad = memory.power_cut(Loss::All);
     flip(&bad, &segment_name(1), offset_of(&log, 5));
-    drop(heal(&bad));
+    drop(open_after_loss(&bad));
     let mut step = 0;
     loop {
         let memory = bad.power_cut(Loss::All);
         let mut log = open(&memory);
         memory.fail_at(memory.steps() + step, Fault::PowerOff);
-        let outcome = log.healed();
+        let outcome = log.end_loss_recovery();
         for seed in 0..8 {
             let found = try_open(&memory.power_cut(Loss::Random(seed)))
                 .expect("sound")
@@ -203,7 +211,7 @@ fn a_missing_segment_is_refetched() {
     let (last, border) = (log.last(), log.segments[1].view.base);
     let left = memory.power_cut(Loss::All);
     left.remove(&segment_name(2)).expect("removed");
-    let (log, found) = heal(&left);
+    let (log, found) = open_after_loss(&left);
     assert_eq!(log.contents(), in_term(1, border - 1, 1));
     let (loss, bad) = damage(&found);
     assert_eq!((loss.upto, bad.index), (last, Some(border)));
@@ -221,7 +229,7 @@ fn a_log_without_segments_is_refetched() {
     for name in left.list("log").expect("listed") {
         left.remove(&format!("log/{name}")).expect("removed");
     }
-    let (mut log, found) = heal(&left);
+    let (mut log, found) = open_after_loss(&left);
     let (loss, _) = damage(&found);
     assert_eq!(
         (log.last(), loss.upto),
@@ -254,7 +262,7 @@ fn a_shortened_segment_is_refetched() {
         file.set_len(len).expect("cut");
     }
     let options = Options {
-        heal: true,
+        accept_data_loss: true,
         ..small()
     };
     let (log, found) = Log::open(disk, options, CLUSTER, GROUP, NODE).expect("it heals");
@@ -298,7 +306,7 @@ fn a_spare_with_a_damaged_header_is_no_loss() {
         try_open(&left).is_err(),
         "without peers, what it held is unknown"
     );
-    let (reopened, found) = heal(&left);
+    let (reopened, found) = open_after_loss(&left);
     assert_eq!(
         (reopened.contents(), &found.data_loss),
         (log.contents(), &None)
@@ -339,7 +347,7 @@ fn a_lost_vote_is_reported_until_it_is_settled() {
             let outcome = open_with(&memory, true);
             for seed in 0..12 {
                 let left = memory.power_cut(Loss::Random(seed));
-                let (mut log, found) = heal(&left);
+                let (mut log, found) = open_after_loss(&left);
                 let loss = found.data_loss.clone().expect("it never forgets");
                 // Only the file tells whether a journal has further records.
                 let upto = if missing { u64::MAX } else { 0 };
@@ -356,7 +364,7 @@ fn a_lost_vote_is_reported_until_it_is_settled() {
                 let (mut log, found) = try_open(&left.power_cut(Loss::All)).expect("sound");
                 assert_eq!(found.vote.term, 7);
                 assert!(found.data_loss.expect("still").vote_lost);
-                log.healed().expect("removed");
+                log.end_loss_recovery().expect("removed");
             }
             if outcome.is_ok() {
                 break;
@@ -376,7 +384,7 @@ fn one_damaged_copy_of_the_vote_counts_as_a_lost_vote() {
     // Only one copy has the vote so far.
     let left = memory.power_cut(Loss::All);
     flip(&left, META_NAME, 30);
-    let (_, found) = heal(&left);
+    let (_, found) = open_after_loss(&left);
     assert_eq!(
         found.vote,
         Vote::default(),
@@ -391,23 +399,23 @@ fn one_damaged_copy_of_the_vote_counts_as_a_lost_vote() {
 }
 
 #[test]
-fn a_damaged_heal_file_means_that_everything_may_be_missing() {
+fn a_damaged_loss_file_means_that_everything_may_be_missing() {
     let (memory, log) = settled();
     let bad = memory.power_cut(Loss::All);
     flip(&bad, &segment_name(1), offset_of(&log, 5));
-    drop(heal(&bad));
+    drop(open_after_loss(&bad));
     for at in 0..64 {
         let left = bad.power_cut(Loss::All);
-        flip(&left, HEAL_NAME, at);
-        for heal in [true, false] {
-            let (_, found) = open_with(&left, heal).expect("it opens");
+        flip(&left, LOSS_FILE_NAME, at);
+        for accept_data_loss in [true, false] {
+            let (_, found) = open_with(&left, accept_data_loss).expect("it opens");
             let loss = found.data_loss.expect("it heals");
             assert_eq!((loss.upto, loss.vote_lost, loss.term), (u64::MAX, true, 3));
             assert!(
                 found
                     .decisions
                     .iter()
-                    .any(|d| d.found == Found::HealDamaged)
+                    .any(|d| d.found == Found::LossFileDamaged)
             );
         }
     }
@@ -473,7 +481,7 @@ fn damage_covered_by_a_snapshot_costs_nothing() {
         let outcome = open_with(&memory, true);
         for seed in 0..8 {
             let left = memory.power_cut(Loss::Random(seed));
-            let (mut log, found) = heal(&left);
+            let (mut log, found) = open_after_loss(&left);
             assert_eq!((log.first(), log.last(), found.prev_term), (8, 7, 1));
             assert_eq!(found.data_loss.expect("it heals").upto, last, "step {step}");
             log.append_some(2, 1, 10);
@@ -497,7 +505,7 @@ fn a_gap_after_a_damaged_snapshot_is_refetched() {
     let left = memory.power_cut(Loss::All);
     flip(&left, &id.file("snap"), 600);
     assert!(try_open(&left).is_err(), "there is a gap");
-    let (log, found) = heal(&left);
+    let (log, found) = open_after_loss(&left);
     assert_eq!((log.first(), log.last(), found.snapshot), (1, 0, None));
     let loss = found.data_loss.expect("it heals");
     assert_eq!((loss.upto, loss.vote_lost), (last, false));
@@ -528,7 +536,7 @@ fn an_unfinished_reset_with_a_damaged_snapshot_is_refetched() {
         memory.fail_at(step, Fault::PowerOff);
         let outcome = open_with(&memory, true);
         for seed in 0..8 {
-            let (log, found) = heal(&memory.power_cut(Loss::Random(seed)));
+            let (log, found) = open_after_loss(&memory.power_cut(Loss::Random(seed)));
             assert_eq!((log.first(), log.last()), (1, 0), "step {step}");
             assert_eq!(found.data_loss.expect("it heals").upto, u64::MAX);
         }
@@ -585,12 +593,12 @@ pub(super) fn settled_small() -> (Memory, Log<Memory>) {
     (memory, log)
 }
 
-pub(super) fn open_small(dir: &Memory, heal: bool) -> Opened {
+pub(super) fn open_small(dir: &Memory, accept_data_loss: bool) -> Opened {
     let options = Options {
         segment_bytes: 8 << 10,
         max_record_bytes: 1 << 10,
         initial_membership: Some(alone()),
-        heal,
+        accept_data_loss,
         ..Options::default()
     };
     Log::open(dir.clone(), options, CLUSTER, GROUP, NODE)
@@ -626,12 +634,12 @@ fn any_damaged_byte_is_refused_or_harmless_without_peers() {
 }
 
 #[test]
-fn any_damaged_byte_heals_with_peers() {
+fn a_log_with_peers_opens_with_any_damaged_byte() {
     let (memory, log) = settled_small();
     let (all, last, vote) = (log.contents(), log.last(), log.vote());
     let identity = log.identity();
     log.close().expect("closed");
-    let (mut healed, mut harmless) = (0, 0);
+    let (mut recovered, mut harmless) = (0, 0);
     every_byte(&memory, |name, at, left| {
         let (log, found) = open_small(&left, true)
             .unwrap_or_else(|error| panic!("{name} at {at}: it does not heal: {error}"));
@@ -658,7 +666,7 @@ fn any_damaged_byte_heals_with_peers() {
             "{name} at {at}"
         );
         *(if lost.is_some() {
-            &mut healed
+            &mut recovered
         } else {
             &mut harmless
         }) += 1;
@@ -676,7 +684,7 @@ fn any_damaged_byte_heals_with_peers() {
             assert_eq!(log.contents(), all[kept]);
         }
     });
-    assert!(healed > 7000 && harmless > 200, "{healed} {harmless}");
+    assert!(recovered > 7000 && harmless > 200, "{recovered} {harmless}");
 }
 
 #[test]
@@ -696,7 +704,7 @@ fn only_the_last_batch_can_be_lost_unseen_before_settling() {
     drop(log);
     let mut unseen = 0;
     every_byte(&left, |name, at, left| {
-        let (log, found) = heal(&left);
+        let (log, found) = open_after_loss(&left);
         assert_eq!(log.contents(), all[..log.last() as usize], "{name} at {at}");
         if log.last() < 10 && found.data_loss.is_none() {
             // The only damage that looks like a torn write.
@@ -707,7 +715,7 @@ fn only_the_last_batch_can_be_lost_unseen_before_settling() {
             assert!(log.last() >= 7);
             unseen += 1;
         }
-        let loss = found.data_loss.map_or(10, |heal| heal.upto);
+        let loss = found.data_loss.map_or(10, |loss| loss.upto);
         assert!(loss == 10 || loss == 0, "{name} at {at}: {loss}");
     });
     assert!(unseen > 0, "the case is there");
@@ -753,7 +761,7 @@ fn any_two_damaged_places_are_reported() {
         match open_with(&left, true) {
             Ok((log, found)) => {
                 assert_eq!(log.contents(), all[..log.last() as usize], "round {round}");
-                let upto = found.data_loss.map_or(0, |heal| heal.upto);
+                let upto = found.data_loss.map_or(0, |loss| loss.upto);
                 assert!(
                     log.last() == last || upto >= last,
                     "round {round}: {upto}, {}, {:#?}",

@@ -80,27 +80,27 @@ fn an_unreadable_record_is_cut_off_and_the_log_continues_there() {
     );
 
     let (mut log, found) = open_with(&left, true).expect("it heals");
-    let heal = found.data_loss.expect("it says so");
-    assert_eq!((heal.upto, heal.vote_lost), (last, false));
-    let damage = &heal.damage[0];
+    let loss = found.data_loss.expect("it says so");
+    assert_eq!((loss.upto, loss.vote_lost), (last, false));
+    let damage = &loss.damage[0];
     assert_eq!((&damage.file, damage.index), (&name, Some(bad)));
     assert!(damage.detail.contains("cannot be read"), "{damage}");
     assert_eq!(log.contents(), all[..bad as usize - 1]);
 
     log.append_some(last + 1 - bad, 1, 500);
     log.flush();
-    log.healed().expect("removed");
+    log.end_loss_recovery().expect("removed");
     drop(log);
     let (log, found) = try_open(&left.power_cut(Loss::All)).expect("sound");
     assert_eq!((log.contents(), found.data_loss), (all, None));
 }
 
 #[test]
-fn any_unreadable_page_heals_with_peers() {
+fn a_log_with_peers_opens_with_any_unreadable_page() {
     let (memory, log) = settled_small();
     let (all, last, vote) = (log.contents(), log.last(), log.vote());
     log.close().expect("closed");
-    let (mut healed, mut harmless) = (0, 0);
+    let (mut recovered, mut harmless) = (0, 0);
     let visited = every_page(&memory, |name, at, left| {
         let (mut log, found) = open_small(&left, true)
             .unwrap_or_else(|error| panic!("{name} at {at}: it does not heal: {error}"));
@@ -111,15 +111,15 @@ fn any_unreadable_page_heals_with_peers() {
             log.known_peers().list(),
             [(NodeId(1), Incarnation(11)), (NodeId(3), Incarnation(33))]
         );
-        let heal = found.data_loss;
+        let loss = found.data_loss;
         if end < last {
-            let upto = heal.as_ref().map_or(0, |heal| heal.upto);
+            let upto = loss.as_ref().map_or(0, |loss| loss.upto);
             assert!(upto >= last, "{name} at {at}: {upto}");
         }
-        let vote_lost = heal.as_ref().is_some_and(|heal| heal.vote_lost);
+        let vote_lost = loss.as_ref().is_some_and(|loss| loss.vote_lost);
         assert!(found.vote == vote || vote_lost, "{name} at {at}");
-        *(if heal.is_some() {
-            &mut healed
+        *(if loss.is_some() {
+            &mut recovered
         } else {
             &mut harmless
         }) += 1;
@@ -131,14 +131,14 @@ fn any_unreadable_page_heals_with_peers() {
         log.flush();
         drop(log);
         let again = left.power_cut(Loss::All);
-        let (log, found) = open_small(&again, heal.is_some())
+        let (log, found) = open_small(&again, loss.is_some())
             .unwrap_or_else(|error| panic!("{name} at {at}, later: {error}"));
         assert_eq!((log.last(), found.vote.term), (last + 3, 8));
-        assert_eq!(found.data_loss.is_some(), heal.is_some(), "{name} at {at}");
+        assert_eq!(found.data_loss.is_some(), loss.is_some(), "{name} at {at}");
     });
     assert!(
-        visited > 12 && healed > 5 && harmless > 5,
-        "{healed} {harmless}"
+        visited > 12 && recovered > 5 && harmless > 5,
+        "{recovered} {harmless}"
     );
 }
 
@@ -192,7 +192,7 @@ fn an_unreadable_end_is_not_a_torn_tail() {
     left.make_unreadable(&name, at).expect("there");
     assert!(open_with(&left, false).is_err());
     let (log, found) = open_with(&left, true).expect("it heals");
-    let upto = found.data_loss.map(|heal| heal.upto);
+    let upto = found.data_loss.map(|loss| loss.upto);
     assert_eq!(upto, Some(u64::MAX), "nothing says how far it went");
     assert!(log.last() >= 5, "{}", log.last());
 }
@@ -296,13 +296,13 @@ fn any_unreadable_page_costs_the_same_in_a_large_folio() {
     take(&log.snapshots(), 5, 1, 10_000).expect("taken");
     log.close().expect("closed");
     every_page(&memory, |name, at, left| {
-        for heal in [false, true] {
+        for accept_data_loss in [false, true] {
             let start = |folio_order| {
                 let left = left.power_cut(Loss::All);
                 left.set_folio_order(folio_order);
                 let seen = inspect_in(&ReadOnly::of(left.clone()));
                 let damage = format!("{:?}", seen.map(|seen| seen.damage()));
-                let opened = open_with(&left, heal).map(|(mut log, found)| {
+                let opened = open_with(&left, accept_data_loss).map(|(mut log, found)| {
                     assert_mappable(&left, &log);
                     let (contents, peers) = (log.contents(), log.known_peers().list());
                     log.append_some(20, 3, 700);
@@ -317,7 +317,7 @@ fn any_unreadable_page_costs_the_same_in_a_large_folio() {
             assert_eq!(
                 start(LARGE_FOLIOS),
                 start(0),
-                "{name} at {at}, heal: {heal}"
+                "{name} at {at}, heal: {accept_data_loss}"
             );
         }
     });

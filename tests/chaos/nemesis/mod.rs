@@ -1,7 +1,8 @@
 //! The nemeses. A nemesis injects one kind of fault.
 //!
-//! Each call of [`Nemesis::inject`] injects one fault. It may leave behind what [`World::heal`] can
-//! undo: network faults, paused nodes, and nodes that it killed. Everything else it undoes itself.
+//! Each call of [`Nemesis::inject`] injects one fault. It may leave behind what
+//! [`World::end_faults`] can undo: network faults, paused nodes, and nodes that it killed.
+//! Everything else it undoes itself.
 
 mod clock;
 mod disk;

@@ -41,12 +41,13 @@ impl Nemesis for BitRot {
         world.cluster().start_node(id);
         // One node at a time: with two, no majority might be left that holds every acknowledged
         // entry.
-        let healed = poll(TIMEOUT, || {
+        let recovered = poll(TIMEOUT, || {
             world.cluster().check_health()?;
             let fields = info(id, "snapshot").unwrap_or_default();
             Ok((fields.get("healing").map(String::as_str) == Some("0")).then_some(()))
         })?;
-        healed.ok_or_else(|| Error::Violation(format!("node {id} did not heal within {TIMEOUT:?}")))
+        recovered
+            .ok_or_else(|| Error::Violation(format!("node {id} did not heal within {TIMEOUT:?}")))
     }
 }
 

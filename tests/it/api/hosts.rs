@@ -118,7 +118,7 @@ fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
 }
 
 #[test]
-fn a_group_that_was_copied_without_its_journal_heals_from_its_peers() {
+fn a_group_that_was_copied_without_its_journal_recovers_its_data_from_its_peers() {
     let mut hosts = Rig::three_hosts();
     let groups: Vec<Vec<Node>> = (0..8).map(|id| hosts.open_all(id)).collect();
     groups

@@ -78,7 +78,7 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
 }
 
 #[test]
-fn a_lost_directory_of_a_later_generation_heals_by_itself() {
+fn a_lost_directory_of_a_later_generation_recovers_its_data_by_itself() {
     let hosts = Rig::three_hosts();
     let follows = |at| hosts.group(at, 1).follow_list(true);
     let nodes = [0, 1, 2].map(|at| open(follows(at).generation(1)).expect("it opens"));

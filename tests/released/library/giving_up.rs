@@ -19,8 +19,8 @@ fn a_stored_loss_ends_only_if_the_directory_has_given_up_bootstrapping() {
         let golden = release.unpack("giving-up");
         for (name, expected) in [("before", Some(LOST_INDEX)), ("after", None)] {
             let group = golden.path().join(name);
-            let heal = fs::read(group.join("heal")).expect("read");
-            assert_eq!(heal[14], 8, "the flags of {name}");
+            let loss_file = fs::read(group.join("heal")).expect("read");
+            assert_eq!(loss_file[14], 8, "the flags of {name}");
             let (_log, found) = open_log(Disk::new(&group), &group);
             assert_eq!(found.data_loss.map(|loss| loss.upto), expected, "{name}");
         }

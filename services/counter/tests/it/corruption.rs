@@ -62,8 +62,8 @@ impl Damage {
 /// How the node recovers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recovery {
-    /// The node lost acknowledged data and heals from its peers.
-    Heals,
+    /// The node lost acknowledged data and refetches it from its peers.
+    FromDataLoss,
     /// The node repairs the file from redundant local data.
     Repairs,
     /// The start does not need the data; the scrubber finds the damage at run time.
@@ -184,10 +184,10 @@ fn check_recovery(
     assert_sound(&data);
 }
 
-/// Restarts the damaged server and waits until it has healed.
+/// Restarts the damaged server and waits until it has recovered from its data loss.
 fn restart(cluster: &mut Cluster, victim: usize, recovery: Recovery) {
-    if recovery == Recovery::Heals {
-        // It cannot heal while no peer answers, and reports that it is healing.
+    if recovery == Recovery::FromDataLoss {
+        // It cannot recover while no peer answers, and reports that it is in loss recovery.
         let others = cluster.running();
         others.iter().for_each(|&id| cluster.pause(id));
         cluster.start_node(victim);
@@ -303,8 +303,8 @@ fn a_running_node_repairs_a_corrupt_segment_header() {
 }
 
 #[test]
-fn a_node_heals_after_damage_to_a_middle_segment() {
-    check_recovery("log", Recovery::Heals, EIGHT_SEGMENTS, |group| {
+fn a_node_recovers_its_data_after_damage_to_a_middle_segment() {
+    check_recovery("log", Recovery::FromDataLoss, EIGHT_SEGMENTS, |group| {
         Damage::at(segments(group, 8)[6].clone(), 1 << 20)
     });
 }
@@ -317,16 +317,16 @@ fn a_snapshot_replaces_a_corrupt_segment() {
 }
 
 #[test]
-fn a_node_heals_after_damage_to_the_last_segment() {
-    check_recovery("log", Recovery::Heals, EIGHT_SEGMENTS, |group| {
+fn a_node_recovers_its_data_after_damage_to_the_last_segment() {
+    check_recovery("log", Recovery::FromDataLoss, EIGHT_SEGMENTS, |group| {
         let last = segments(group, 8).pop().expect("there are segments");
         Damage::at(last, 4096 + 60)
     });
 }
 
 #[test]
-fn a_node_heals_after_damage_to_a_segment_header() {
-    check_recovery("log", Recovery::Heals, EIGHT_SEGMENTS, |group| {
+fn a_node_recovers_its_data_after_damage_to_a_segment_header() {
+    check_recovery("log", Recovery::FromDataLoss, EIGHT_SEGMENTS, |group| {
         Damage::at(segments(group, 8)[6].clone(), 20)
     });
 }

@@ -16,7 +16,7 @@ fn until_it_has_everything(cluster: &Cluster, id: usize) {
 }
 
 /// Waits until the server is a full voter again.
-fn until_healed(cluster: &Cluster, id: usize) {
+fn until_loss_recovered(cluster: &Cluster, id: usize) {
     until("the server votes again", || {
         let log = cluster.log(id);
         let members = log.lines().rfind(|line| line.contains(" members: "));
@@ -46,7 +46,7 @@ fn a_server_that_lost_its_directory_recovers_everything_under_load() {
         cluster.start_with_more(lost, &["--rejoin"]);
         cluster.until_answers(lost);
         load.until_more(100);
-        until_healed(&cluster, lost);
+        until_loss_recovered(&cluster, lost);
         load.until_more(100);
 
         // It votes again: with one other server gone, it completes the majority.
@@ -93,7 +93,7 @@ fn without_the_operators_consent_it_is_refused_and_logs_the_remedy() {
         cluster.remove_data(lost);
         cluster.start_with_more(lost, &["--rejoin"]);
         cluster.until_answers(lost);
-        until_healed(&cluster, lost);
+        until_loss_recovered(&cluster, lost);
         assert_eq!(cluster.get(lost, "a"), 20);
     }
     cluster.until_caught_up();
@@ -111,7 +111,7 @@ fn the_consent_counts_for_a_directory_that_an_earlier_start_has_left_empty() {
     cluster.kill(3);
     cluster.set_args(3, &["--rejoin"]);
     cluster.ids().for_each(|id| cluster.start_node(id));
-    until_healed(&cluster, 3);
+    until_loss_recovered(&cluster, 3);
     assert_eq!(cluster.get(3, "a"), 1);
     let log = cluster.log(3);
     assert!(!log.contains("has no effect"), "{log}");
@@ -126,7 +126,7 @@ fn the_old_directory_is_refused_after_a_rejoin() {
     cluster.swap_data(2, &old);
     cluster.start_with_more(2, &["--rejoin"]);
     cluster.until_answers(2);
-    until_healed(&cluster, 2);
+    until_loss_recovered(&cluster, 2);
     assert_eq!(cluster.incr(2, "a"), 2);
 
     cluster.kill(2);
@@ -165,7 +165,7 @@ fn it_waits_until_the_other_voters_are_a_majority() {
     cluster.kill(3);
     cluster.start_with_more(3, &[]);
     cluster.start_node(2);
-    until_healed(&cluster, 3);
+    until_loss_recovered(&cluster, 3);
     assert_eq!(cluster.get(3, "a"), 1);
     cluster.until_caught_up();
 }

@@ -86,7 +86,7 @@ pub struct Config {
 pub struct Setup {
     /// Most of them.
     pub config: Config,
-    /// The members follow the `server.N` lines, and a lost directory heals by itself
+    /// The members follow the `server.N` lines, and a lost directory is recovered automatically
     /// (`followServerList`). On by default.
     pub follows_list: bool,
     /// The name of the ensemble (`clusterName`). Servers of ensembles with different names refuse

@@ -259,7 +259,7 @@ pub(crate) enum LogOperation {
     /// The log lacks acknowledged entries, up to this index and term.
     Lost { upto: u64, term: u64 },
     /// Recovery from data loss is complete.
-    Healed,
+    LossRecovered,
     /// Remove the entries before `before`. Has no write number: nothing waits for a purge to be
     /// durable.
     Purge { before: u64 },

@@ -311,7 +311,7 @@ impl Shared {
             _ if self.is_stopping() || self.is_stopped() => Err(Unfit::Stopped),
             _ if !self.life_cycle.flags().is_member => Err(Unfit::NotMember),
             Some(reason) if reason.is_stall() => Err(reason),
-            _ if self.consensus.is_healing() => Err(Unfit::Recovering),
+            _ if self.consensus.is_in_loss_recovery() => Err(Unfit::Recovering),
             Some(reason) => Err(reason),
             None if self.leader().is_none() => Err(Unfit::NoLeader),
             None if self.awaits_snapshot() => Err(Unfit::CatchingUp),

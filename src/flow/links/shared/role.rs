@@ -18,7 +18,7 @@ struct Published {
     role_and_leader: AtomicU64,
     /// When the above last changed, by the node's clock.
     since_us: AtomicU64,
-    is_healing: AtomicBool,
+    is_in_loss_recovery: AtomicBool,
     is_removed: AtomicBool,
     is_quiescent: AtomicBool,
     is_cut_off: AtomicBool,
@@ -76,8 +76,8 @@ impl PublishedRole {
     }
 
     /// Whether the node is recovering from data loss.
-    pub(crate) fn is_healing(&self) -> bool {
-        self.0.is_healing.load(Ordering::Acquire)
+    pub(crate) fn is_in_loss_recovery(&self) -> bool {
+        self.0.is_in_loss_recovery.load(Ordering::Acquire)
     }
 
     /// Whether the node was removed from the group.
@@ -128,8 +128,10 @@ impl RoleWriter {
         self.0.is_cut_off.store(true, Ordering::Release);
     }
 
-    pub(crate) fn set_healing(&mut self, is_healing: bool) {
-        self.0.is_healing.store(is_healing, Ordering::Release);
+    pub(crate) fn set_in_loss_recovery(&mut self, is_in_loss_recovery: bool) {
+        self.0
+            .is_in_loss_recovery
+            .store(is_in_loss_recovery, Ordering::Release);
         self.1.announce();
     }
 

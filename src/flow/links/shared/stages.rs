@@ -66,8 +66,8 @@ impl ConsensusCells {
     }
 
     /// Whether the node is recovering from data loss.
-    pub(crate) fn is_healing(&self) -> bool {
-        self.role.is_healing()
+    pub(crate) fn is_in_loss_recovery(&self) -> bool {
+        self.role.is_in_loss_recovery()
     }
 
     /// Whether the node was removed from the group.

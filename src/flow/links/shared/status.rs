@@ -133,7 +133,7 @@ impl Shared {
                 ..self.report.snapshots().clone()
             },
             unfit: self.health().err(),
-            healing: self.consensus.is_healing(),
+            healing: self.consensus.is_in_loss_recovery(),
             removed: self.consensus.is_removed(),
             excluded: self.report.exclusion().cloned(),
             is_member: self.life_cycle.flags().is_member,

@@ -6,7 +6,7 @@
 //! (`storage/src/scrub/record_repair.rs`), then continues with the same record. A damaged segment
 //! header is rewritten from memory. If no peer has the record, or if the disk does not keep it, a
 //! snapshot supersedes it: the background worker requests one and then compacts the log. Without
-//! snapshots the next pass asks the peers again, and a restarted node heals.
+//! snapshots the next pass asks the peers again, and a restarted node begins a loss recovery.
 //!
 //! A damaged snapshot is set aside and replaced by a new one. Damaged notes of the feed are only
 //! reported: subscribers get them from another node.

@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// From now on only the entries that the node has may count, not those it once had.
-    pub(crate) fn on_healed(&mut self, id: u64) {
+    pub(crate) fn on_loss_recovered(&mut self, id: u64) {
         let node = self.node_mut(id);
         let (loss, had) = node.disk.lost.take().expect("a data loss");
         node.disk.lost = Some((loss, node.log.clone()));
@@ -138,12 +138,12 @@ impl Cluster {
     pub(crate) fn on_send(&mut self, from: u64, to: u64, message: &Message) {
         let (node, term) = (self.node(from), message.term());
         let disk = &node.disk;
-        // Pre-votes, reads and heal requests promise nothing.
+        // Pre-votes, reads and loss recovery requests promise nothing.
         let is_promise = match *message {
             Message::Vote { pre, .. } => !pre,
             Message::VoteReply { pre, granted, .. } => !(pre && granted),
             Message::ReadIndex { .. } | Message::ReadIndexReply { .. } => false,
-            Message::HealRequest { .. } | Message::HealReply { .. } => false,
+            Message::LossRecoveryRequest { .. } | Message::LossRecoveryReply { .. } => false,
             Message::Removed { .. } | Message::Paused { .. } => false,
             _ => true,
         };

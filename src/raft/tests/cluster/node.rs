@@ -135,7 +135,7 @@ pub(crate) enum Write {
     Entries(Vec<Entry>),
     /// Replaces the log by a snapshot.
     Install(Log),
-    Healed,
+    LossRecovered,
 }
 
 #[derive(Debug, Default)]
@@ -176,7 +176,7 @@ impl Disk {
             Write::Vote { term, vote } => (self.term, self.vote) = (term, vote),
             Write::Truncate { after } => self.log.truncate(after),
             Write::Install(log) => self.log = log,
-            Write::Healed => self.lost = None,
+            Write::LossRecovered => self.lost = None,
             Write::Entries(entries) => {
                 for entry in entries.into_iter().take(at_most) {
                     self.log.push(entry);

@@ -19,11 +19,14 @@ fn open_alone(memory: &Memory, folder: &str) -> Result<Log<Memory>, StorageError
     try_open(&memory.folder(folder)).map(|(log, _)| log)
 }
 
-fn heal(dir: &Memory) -> Result<(Log<Memory>, crate::Recovered), StorageError> {
-    let heal = true;
+fn open_after_loss(dir: &Memory) -> Result<(Log<Memory>, crate::Recovered), StorageError> {
+    let accept_data_loss = true;
     Log::open(
         dir.clone(),
-        Options { heal, ..small() },
+        Options {
+            accept_data_loss,
+            ..small()
+        },
         CLUSTER,
         GROUP,
         NODE,
@@ -131,9 +134,9 @@ fn a_journal_that_returns_after_a_later_epoch_completes_only_the_logs_that_wait_
     let left = memory.power_cut(Loss::All);
     move_journal(&left, "", "away/");
     left.sync_dir("away").expect("flushed");
-    // The first log heals, and goes on with another journal.
-    let (mut log, _) = heal(&left.folder("group-1")).expect("it opens");
-    log.healed().expect("removed");
+    // The first log accepts its loss, and goes on with another journal.
+    let (mut log, _) = open_after_loss(&left.folder("group-1")).expect("it opens");
+    log.end_loss_recovery().expect("removed");
     drop(log);
     let journal = Journal::start(left.clone(), SMALL).expect("it needs no thread");
     let log = open(&Journaled::new(
@@ -177,7 +180,7 @@ fn an_unreadable_flag_counts_as_a_missing_journal() {
     remove_journal(&left);
     let made = left.make_unreadable("group-1/meta", needs_journal::AT);
     made.expect("it is there");
-    let (_, found) = heal(&left.folder("group-1")).expect("it opens");
+    let (_, found) = open_after_loss(&left.folder("group-1")).expect("it opens");
     assert_eq!(found.data_loss.expect("it lacks data").upto, u64::MAX);
 }
 
@@ -219,19 +222,19 @@ fn a_replayed_file_of_entries_whose_name_returns_lets_no_log_miss_its_journal() 
 }
 
 #[test]
-fn a_node_with_peers_heals_and_never_forgets_the_loss() {
+fn a_node_with_peers_opens_and_never_forgets_the_loss() {
     let memory = journaled().0.power_cut(Loss::All);
     remove_journal(&memory);
     for step in 0.. {
         let left = memory.power_cut(Loss::All);
         left.fail_at(step, Fault::PowerOff);
-        let has_ended = heal(&left.folder("group-1")).is_ok();
+        let has_ended = open_after_loss(&left.folder("group-1")).is_ok();
         for loss in [Loss::All, Loss::Random(step)] {
             let dir = left.power_cut(loss).folder("group-1");
-            let (mut log, found) = heal(&dir).expect("it opens");
+            let (mut log, found) = open_after_loss(&dir).expect("it opens");
             let loss = found.data_loss.expect("it lacks data");
             assert_eq!((loss.upto, loss.vote_lost), (u64::MAX, true), "step {step}");
-            log.healed().expect("removed");
+            log.end_loss_recovery().expect("removed");
             drop(log);
             assert_eq!(try_open(&dir).expect("it opens").1.data_loss, None);
         }

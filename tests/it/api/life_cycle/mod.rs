@@ -672,7 +672,7 @@ fn a_list_that_needs_a_lost_majority_names_the_reset() {
 }
 
 #[test]
-fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
+fn a_lost_directory_recovers_its_data_by_itself_and_keeps_its_priority() {
     let mut site = Rig::bootstrapped(true);
     // First as an initial member, then as a member that the log names.
     for (commands, id) in [(2, 3), (3, 3), (4, 1)] {
@@ -696,7 +696,7 @@ fn a_lost_directory_heals_by_itself_and_keeps_its_priority() {
 }
 
 #[test]
-fn a_lost_directory_heals_while_its_group_is_quiescent() {
+fn a_lost_directory_recovers_its_data_while_its_group_is_quiescent() {
     let mut site = Rig::unnamed(true);
     site.tune(|builder| {
         // A leader ends quiescence by itself after 40 election timeouts, which is later than the

@@ -9,14 +9,14 @@
 //! and votes as if nothing had happened. Together with a second node that never had entry 100 it
 //! elects a leader without it, and a committed entry is gone. So this file is durable before
 //! anything is cut off. Every start reads it, and while it exists the node does not campaign, and
-//! compares candidates with the log that it may have had. [`Log::healed`] removes it. So does
-//! giving up bootstrapping: a node that joins is a new member, which has lost nothing.
+//! compares candidates with the log that it may have had. [`Log::end_loss_recovery`] removes it. So
+//! does giving up bootstrapping: a node that joins is a new member, which has lost nothing.
 //!
 //! A directory that replaces a lost one ([`Options::replaces`]) is created with the file: it knows
 //! nothing of what the old one acknowledged. A damaged file still says that data is missing, but
 //! not how much.
 //!
-//! [`Log::healed`]: crate::Log::healed
+//! [`Log::end_loss_recovery`]: crate::Log::end_loss_recovery
 //! [`Options::replaces`]: crate::Options::replaces
 
 use crate::damage::{Damage, DataLoss, LostRecords};
@@ -30,7 +30,7 @@ use crate::medium::is_medium_error;
 use crate::medium::{Dir, File};
 use crate::record::u64_at;
 
-pub(crate) const HEAL_NAME: &str = "heal";
+pub(crate) const LOSS_FILE_NAME: &str = "heal";
 const LEN: usize = 64;
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr heal\n");
@@ -45,7 +45,7 @@ const GIVING_UP: u8 = 8;
 
 /// The file, and what a start adds to it.
 #[derive(Debug)]
-pub(crate) struct HealFile<D> {
+pub(crate) struct LossFile<D> {
     dir: D,
     sync: bool,
     incarnation: Incarnation,
@@ -59,7 +59,7 @@ pub(crate) struct HealFile<D> {
     pub(crate) vote_term: u64,
 }
 
-impl<D: Dir> HealFile<D> {
+impl<D: Dir> LossFile<D> {
     /// Reads the file. Without one, nothing is missing.
     pub(crate) fn read(
         dir: &D,
@@ -67,7 +67,7 @@ impl<D: Dir> HealFile<D> {
         identity: &Identity,
         sync: bool,
     ) -> Result<Self, StorageError> {
-        let mut healing = HealFile {
+        let mut loss_file = LossFile {
             dir: dir.clone(),
             sync,
             incarnation: identity.incarnation,
@@ -76,14 +76,14 @@ impl<D: Dir> HealFile<D> {
             damaged: false,
             vote_term: 0,
         };
-        if names.iter().any(|name| name == HEAL_NAME) {
+        if names.iter().any(|name| name == LOSS_FILE_NAME) {
             let found = read_file(dir, identity.incarnation)?;
-            healing.damaged = found.is_none();
+            loss_file.damaged = found.is_none();
             let (loss, progress) = found.unwrap_or((UNKNOWN, 0));
-            healing.loss = Some(loss);
-            healing.cutting = progress & CUTTING != 0;
+            loss_file.loss = Some(loss);
+            loss_file.cutting = progress & CUTTING != 0;
         }
-        Ok(healing)
+        Ok(loss_file)
     }
 
     pub(crate) fn is_some(&self) -> bool {
@@ -178,8 +178,8 @@ impl<D: Dir> HealFile<D> {
 
 /// Removes the file, durably.
 pub(crate) fn remove<D: Dir>(dir: &D, sync: bool) -> Result<(), StorageError> {
-    let path = dir.path(HEAL_NAME);
-    match dir.remove(HEAL_NAME) {
+    let path = dir.path(LOSS_FILE_NAME);
+    match dir.remove(LOSS_FILE_NAME) {
         Ok(()) => {}
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(StorageError::io("remove", &path, e)),
@@ -198,7 +198,7 @@ pub(crate) fn begin_giving_up<D: Dir>(
     sync: bool,
 ) -> Result<bool, StorageError> {
     let names = dir.list("").doing("list", &dir.path(""))?;
-    if !names.iter().any(|name| name == HEAL_NAME) {
+    if !names.iter().any(|name| name == LOSS_FILE_NAME) {
         return Ok(false);
     }
     let (loss, progress) = read_file(dir, incarnation)?.unwrap_or((UNKNOWN, 0));
@@ -224,7 +224,7 @@ fn publish<D: Dir>(
     sync: bool,
 ) -> Result<(), StorageError> {
     let bytes = encode(loss, progress, incarnation);
-    small_file::replace_file(dir, HEAL_NAME, LEN as u64, &bytes, &[0], sync)
+    small_file::replace_file(dir, LOSS_FILE_NAME, LEN as u64, &bytes, &[0], sync)
 }
 
 fn encode(loss: &DataLoss, progress: u8, incarnation: Incarnation) -> [u8; LEN] {
@@ -285,8 +285,8 @@ pub(crate) fn read_file<D: Dir>(
     dir: &D,
     incarnation: Incarnation,
 ) -> Result<Option<(DataLoss, u8)>, StorageError> {
-    let path = dir.path(HEAL_NAME);
-    let file = dir.open(HEAL_NAME).doing("open", &path)?;
+    let path = dir.path(LOSS_FILE_NAME);
+    let file = dir.open(LOSS_FILE_NAME).doing("open", &path)?;
     if file.length().doing("read the length of", &path)? != LEN as u64 {
         return Ok(None);
     }

@@ -1,4 +1,4 @@
-//! How a node that has lost durable data heals, and what its leader does for it.
+//! How a node that has lost durable data recovers, and what its leader does for it.
 
 use super::cluster::config;
 use super::exact::NoSizes;
@@ -70,12 +70,12 @@ fn receive(core: &mut Core, from: u64, message: Message) -> Vec<(u64, Message)> 
     sent(core)
 }
 
-/// The id of the heal requests after the first tick, and their receivers.
+/// The id of the loss recovery requests after the first tick, and their receivers.
 fn first_requests(core: &mut Core) -> (u64, Vec<u64>) {
     core.tick(1, &NoSizes);
     let requests = sent(core);
     let ids = requests.iter().map(|(_, message)| match message {
-        Message::HealRequest { request_id, .. } => *request_id,
+        Message::LossRecoveryRequest { request_id, .. } => *request_id,
         other => panic!("{other} is no heal request"),
     });
     let ids: Vec<u64> = ids.collect();
@@ -86,7 +86,7 @@ fn first_requests(core: &mut Core) -> (u64, Vec<u64>) {
 /// A reply that reports a term only.
 fn report(term: u64, request_id: u64) -> Message {
     let index = None;
-    Message::HealReply {
+    Message::LossRecoveryReply {
         term,
         request_id,
         index,
@@ -142,7 +142,7 @@ fn a_wiped_node_votes_only_for_logs_of_a_later_term_than_it_may_have_been_in() {
 
 #[test]
 fn wiped_nodes_wait_if_the_others_are_no_quorum() {
-    let request = Message::HealRequest {
+    let request = Message::LossRecoveryRequest {
         term: 0,
         request_id: 7,
         membership: 0,
@@ -238,8 +238,8 @@ fn acknowledgements_of_a_lost_directory_no_longer_count() {
     assert_eq!(core.commit(), 3, "2 has the entries");
 
     let (mut core, write) = leader();
-    // 2 restarts with an empty directory, and asks how far it must heal.
-    let request = Message::HealRequest {
+    // 2 restarts with an empty directory, and asks how far it must catch up.
+    let request = Message::LossRecoveryRequest {
         term: 1,
         request_id: 7,
         membership: 0,
@@ -273,35 +273,35 @@ fn a_read_request_with_any_id_leaves_acknowledgements_alone() {
 }
 
 #[test]
-fn a_leader_answers_a_heal_request_after_a_confirmation() {
+fn a_leader_answers_a_loss_recovery_request_after_a_confirmation() {
     let (mut core, _) = leader();
     let (term, request_id) = (1, 7);
     let early = receive(
         &mut core,
         2,
-        Message::HealRequest {
+        Message::LossRecoveryRequest {
             term,
             request_id,
             membership: 0,
         },
     );
-    let heal_replies = |sent: &[(u64, Message)]| {
+    let loss_recovery_replies = |sent: &[(u64, Message)]| {
         let replies = sent.iter().filter_map(|(to, message)| match message {
-            Message::HealReply {
+            Message::LossRecoveryReply {
                 request_id, index, ..
             } => Some((*to, *request_id, *index)),
             _ => None,
         });
         replies.collect::<Vec<_>>()
     };
-    assert_eq!(heal_replies(&early), []);
+    assert_eq!(loss_recovery_replies(&early), []);
     let (term, round) = (1, 1);
     let sent = receive(&mut core, 3, Message::HeartbeatReply { term, round });
-    assert_eq!(heal_replies(&sent), [(2, request_id, Some(1))]);
+    assert_eq!(loss_recovery_replies(&sent), [(2, request_id, Some(1))]);
 }
 
 #[test]
-fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
+fn loss_recovery_ends_when_the_node_has_what_was_committed_with_its_help() {
     let mut core = wiped(&[1, 2, 3]);
     let (request_id, _) = first_requests(&mut core);
     for (peer, term) in [(2, 1), (3, 1)] {
@@ -319,31 +319,31 @@ fn a_node_is_healed_when_it_has_what_was_committed_with_its_help() {
     };
     assert!(append.spans.push(1, 1));
     core.receive(1, NodeId(2), &Message::Append(append), &[], &NoSizes);
-    let is_healed = |core: &mut Core| {
-        let healed = |output: &Output| matches!(output, Output::Healed { .. });
-        outputs(core).iter().any(healed)
+    let has_recovered = |core: &mut Core| {
+        let recovered = |output: &Output| matches!(output, Output::LossRecovered { .. });
+        outputs(core).iter().any(recovered)
     };
     assert!(
-        !is_healed(&mut core),
+        !has_recovered(&mut core),
         "it does not know how far it must get"
     );
     assert!(core.next_deadline() <= 1, "it asks at once");
     core.tick(1, &NoSizes);
     let index = Some(3);
-    let reply = Message::HealReply {
+    let reply = Message::LossRecoveryReply {
         term: 1,
         request_id,
         index,
     };
     core.receive(1, NodeId(2), &reply, &[], &NoSizes);
-    assert!(!is_healed(&mut core), "its commit index is 2");
+    assert!(!has_recovered(&mut core), "its commit index is 2");
     let heartbeat = Message::Heartbeat {
         term: 1,
         commit: 3,
         round: 0,
     };
     core.receive(1, NodeId(2), &heartbeat, &[], &NoSizes);
-    assert!(is_healed(&mut core));
+    assert!(has_recovered(&mut core));
 }
 
 /// A node that has lost its vote must ask all voters. After a change, an old list may name the
@@ -355,7 +355,7 @@ fn a_node_that_does_not_know_the_members_gets_no_reply() {
     let changed = Membership::of_voters(ids([1, 2, 4]));
     initial.memberships.push((3, changed));
     let mut core = started(initial);
-    let request = |membership| Message::HealRequest {
+    let request = |membership| Message::LossRecoveryRequest {
         term: 0,
         request_id: 7,
         membership,

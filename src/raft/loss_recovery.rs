@@ -1,14 +1,14 @@
-//! Recovery of a node that has lost durable data. Not in the paper, which assumes stable storage
-//! (thesis §3.8).
+//! *Loss recovery*: the recovery of a node that has lost durable data. Not in the paper, which
+//! assumes stable storage (thesis §3.8).
 //!
-//! The node's disk has less than the node once acknowledged, and recovery has reported the loss
-//! ([`DataLoss`]). A lost entry may have been committed *because* this node had the entry. So until
-//! the entry is certainly back, the node does not campaign, and compares candidates with the log
-//! that it may have had, not with the shortened log ([`Core::vote_floor`]). Otherwise the node is a
-//! follower, which refetches the entries from its leader, and its new acknowledgements count as
-//! usual.
+//! The node's disk has less than the node once acknowledged, and the recovery at the start has
+//! reported the loss ([`DataLoss`]). A lost entry may have been committed *because* this node had
+//! the entry. So until the entry is certainly back, the node does not campaign, and compares
+//! candidates with the log that it may have had, not with the shortened log ([`Core::vote_floor`]).
+//! Otherwise the node is a follower, which refetches the entries from its leader, and its new
+//! acknowledgements count as usual.
 //!
-//! The node is healed when its commit index has reached the last entry that it may have
+//! Loss recovery ends when the node's commit index has reached the last entry that it may have
 //! acknowledged (`upto`), or when the entry there is of a later term than any term in which the
 //! node acknowledged something (`term`): the leader elected in that term had every entry committed
 //! before, and no shortened log helped to elect that leader.
@@ -26,11 +26,11 @@
 //! 3. The node adopts that term with a vote for itself. So the node votes for no other node in that
 //!    term or an earlier term.
 //!
-//! A voter that is healing too is no candidate: its own request counts as its reply, without a
-//! term. But the voters that do report a term must have a member in every quorum. Then a leader
-//! *elected* in any term is a reporting voter or got a vote from a reporting voter, and a mere
-//! candidate reports its own term. Otherwise the node keeps waiting: more is lost than the other
-//! members can reconstruct.
+//! A voter that is in loss recovery too is no candidate: its own request counts as its reply,
+//! without a term. But the voters that do report a term must have a member in every quorum. Then a
+//! leader *elected* in any term is a reporting voter or got a vote from a reporting voter, and a
+//! mere candidate reports its own term. Otherwise the node keeps waiting: more is lost than the
+//! other members can reconstruct.
 //!
 //! A reply from term 0 does not count. Such a reply comes from a member with an empty directory,
 //! which the other members refuse (`exclusion.rs`); a node that has forgotten its peers'
@@ -43,10 +43,11 @@
 //!
 //! # Lost directory
 //!
-//! A node that has lost everything heals in the same way: `upto` is unknown, the vote is lost, and
-//! the log is empty. The node asks the learners, too: a learner that has not met the new directory
-//! before the node is healed would refuse the directory later, and a refusal excludes the node
-//! (`exclusion.rs`). This is safe for everything that the old directory may have promised:
+//! A node that has lost everything recovers in the same way: `upto` is unknown, the vote is lost,
+//! and the log is empty. The node asks the learners, too: a learner that has not met the new
+//! directory before the end of the loss recovery would refuse the directory later, and a refusal
+//! excludes the node (`exclusion.rs`). This is safe for everything that the old directory may have
+//! promised:
 //!
 //! - *Votes*: steps 1 to 3.
 //! - *Acknowledgements* were of terms up to the settled term, since their receivers were in those
@@ -65,14 +66,14 @@
 //!   term.
 //! - *Messages to and from the old process* end with its connections.
 //!
-//! # How far to heal
+//! # How far to catch up
 //!
 //! If `upto` is unknown, or was never committed, the node would stay in this state until the next
 //! election, and could not help to win that election. So once the vote is settled, the node asks
-//! its leader how far to catch up ([`Message::HealRequest`]). The leader first discards this node's
-//! earlier acknowledgements ([`Core::on_heal_request`]), then replies as to a read: with the commit
-//! index, after a confirmation. No entry beyond that index was or will be committed with the help
-//! of a lost acknowledgement:
+//! its leader how far to catch up ([`Message::LossRecoveryRequest`]). The leader first discards
+//! this node's earlier acknowledgements ([`Core::on_loss_recovery_request`]), then replies as to a
+//! read: with the commit index, after a confirmation. No entry beyond that index was or will be
+//! committed with the help of a lost acknowledgement:
 //!
 //! - Entries of earlier terms are within the index, since the leader has committed an entry of its
 //!   own term.
@@ -82,8 +83,8 @@
 //! The reply names the request, whose id no other process of this node has used. So a late reply to
 //! an earlier process is ignored: that reply says nothing about later losses.
 //!
-//! Tests: `tests/heal.rs` has each step; the random runs of `tests/random` remove records, votes
-//! and whole directories.
+//! Tests: `tests/loss_recovery.rs` has each step; the random runs of `tests/random` remove records,
+//! votes and whole directories.
 
 use crate::raft::log::LogId;
 use crate::raft::progress::Mode;
@@ -106,13 +107,14 @@ pub(crate) struct DataLoss {
     pub(crate) has_new_directory: bool,
 }
 
-/// The state of a node that is healing.
+/// The state of a node that is in loss recovery.
 #[derive(Debug)]
-pub(super) struct Healing {
+pub(super) struct LossRecovery {
     loss: DataLoss,
     /// `None` if the vote is not lost, or is settled.
     lost_vote: Option<LostVote>,
-    /// The id of all heal requests about this loss. No other process of the node uses the id.
+    /// The id of all loss recovery requests about this loss. No other process of the node uses the
+    /// id.
     request_id: u64,
     /// When the requests are repeated.
     due_us: u64,
@@ -130,8 +132,8 @@ struct LostVote {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Report {
     Missing,
-    /// The member is healing too, and has sent a request instead.
-    Healing,
+    /// The member is in loss recovery too, and has sent a request instead.
+    InLossRecovery,
     Term,
 }
 
@@ -152,7 +154,7 @@ impl LostVote {
     }
 }
 
-impl Healing {
+impl LossRecovery {
     fn new(loss: DataLoss, lost_vote: Option<LostVote>, seed: u64, now_us: u64) -> Box<Self> {
         Box::new(Self {
             loss,
@@ -188,27 +190,30 @@ impl Healing {
 const MAX_REQUEST_ID: u64 = 1 << 63;
 
 impl Core {
-    pub(super) fn is_healing(&self) -> bool {
-        self.healing.is_some()
+    pub(super) fn is_in_loss_recovery(&self) -> bool {
+        self.loss_recovery.is_some()
     }
 
     pub(super) fn has_lost_vote(&self) -> bool {
-        let healing = self.healing.as_ref();
-        healing.is_some_and(|healing| healing.lost_vote.is_some())
+        let loss_recovery = self.loss_recovery.as_ref();
+        loss_recovery.is_some_and(|loss_recovery| loss_recovery.lost_vote.is_some())
     }
 
     /// The running node has learned that it lacks entries which it had acknowledged.
-    pub(super) fn begin_healing(&mut self, loss: DataLoss) {
+    pub(super) fn begin_loss_recovery(&mut self, loss: DataLoss) {
         // A late reply to a request about an earlier loss says nothing about this loss.
         let seed = self.rng.below(u64::MAX);
-        self.healing = Some(Healing::new(loss, None, seed, self.now_us));
+        self.loss_recovery = Some(LossRecovery::new(loss, None, seed, self.now_us));
     }
 
     /// The entry that a candidate's log must reach to get this node's vote: the end of this node's
     /// log, or of the log that the node may have had.
     pub(super) fn vote_floor(&self) -> LogId {
         let own = self.log.last_id();
-        let loss = self.healing.as_ref().map(|healing| healing.loss);
+        let loss = self
+            .loss_recovery
+            .as_ref()
+            .map(|loss_recovery| loss_recovery.loss);
         let had = loss.map_or(own, |loss| LogId {
             term: loss.term,
             index: loss.upto,
@@ -216,30 +221,32 @@ impl Core {
         own.max(had)
     }
 
-    /// When the next heal requests are due.
-    pub(super) fn heal_deadline(&self) -> u64 {
-        match &self.healing {
-            Some(healing) if healing.lost_vote.is_some() => healing.due_us,
-            Some(healing) if healing.needs_upto() && self.leader().is_some() => healing.due_us,
+    /// When the next loss recovery requests are due.
+    pub(super) fn loss_recovery_deadline(&self) -> u64 {
+        match &self.loss_recovery {
+            Some(loss_recovery) if loss_recovery.lost_vote.is_some() => loss_recovery.due_us,
+            Some(loss_recovery) if loss_recovery.needs_upto() && self.leader().is_some() => {
+                loss_recovery.due_us
+            }
             _ => u64::MAX,
         }
     }
 
-    /// Sends the heal requests that are due: to the members whose term is missing, then to the
-    /// leader.
-    pub(super) fn send_heal_requests(&mut self) {
-        if self.now_us < self.heal_deadline() {
+    /// Sends the loss recovery requests that are due: to the members whose term is missing, then to
+    /// the leader.
+    pub(super) fn send_loss_recovery_requests(&mut self) {
+        if self.now_us < self.loss_recovery_deadline() {
             return;
         }
         let term = self.term();
-        let healing = self.healing.as_mut().expect("requests are due");
-        healing.due_us = self.now_us + self.config.election_timeout_us / 2;
-        let request = Message::HealRequest {
+        let loss_recovery = self.loss_recovery.as_mut().expect("requests are due");
+        loss_recovery.due_us = self.now_us + self.config.election_timeout_us / 2;
+        let request = Message::LossRecoveryRequest {
             term,
-            request_id: healing.request_id,
+            request_id: loss_recovery.request_id,
             membership: self.memberships.index(),
         };
-        let Some(lost) = &healing.lost_vote else {
+        let Some(lost) = &loss_recovery.lost_vote else {
             let leader = self.leader().expect("nothing is due without a leader");
             self.send(leader, request);
             return;
@@ -256,16 +263,19 @@ impl Core {
     /// reported.
     pub(super) fn settle_lost_vote(&mut self, from: NodeId, message: &Message) {
         let own_term = self.term();
-        let healing = self.healing.as_mut().expect("a lost vote is a data loss");
-        let lost = healing.lost_vote.as_mut().expect("the vote is lost");
+        let loss_recovery = self
+            .loss_recovery
+            .as_mut()
+            .expect("a lost vote is a data loss");
+        let lost = loss_recovery.lost_vote.as_mut().expect("the vote is lost");
         let (term, report) = match *message {
             // Other messages may have been sent before their sender knew of the loss. A sender in
             // term 0 has lost everything too without saying so: other members have been in some
             // term.
-            Message::HealReply {
+            Message::LossRecoveryReply {
                 term, request_id, ..
-            } if request_id == healing.request_id && term > 0 => (term, Report::Term),
-            Message::HealRequest { .. } => (0, Report::Healing),
+            } if request_id == loss_recovery.request_id && term > 0 => (term, Report::Term),
+            Message::LossRecoveryRequest { .. } => (0, Report::InLossRecovery),
             _ => return,
         };
         let Some((_, known)) = lost.reports.iter_mut().find(|(peer, _)| *peer == from) else {
@@ -284,18 +294,18 @@ impl Core {
             return; // The voters without a term could have elected a leader among themselves.
         }
         let settled = lost.highest_term.max(own_term);
-        healing.lost_vote = None;
-        healing.loss.term = healing.loss.term.max(settled);
-        healing.due_us = self.now_us;
+        loss_recovery.lost_vote = None;
+        loss_recovery.loss.term = loss_recovery.loss.term.max(settled);
+        loss_recovery.due_us = self.now_us;
         self.replace_lost_vote(settled);
         self.reset_election_timer();
-        self.check_healed();
+        self.check_loss_recovered();
     }
 
-    /// A peer is healing and may have lost acknowledged entries, so its acknowledgements no longer
-    /// count. A leader replies with the index that the peer must reach, other nodes with their term
-    /// only.
-    pub(super) fn on_heal_request(
+    /// A peer is in loss recovery and may have lost acknowledged entries, so its acknowledgements
+    /// no longer count. A leader replies with the index that the peer must reach, other nodes with
+    /// their term only.
+    pub(super) fn on_loss_recovery_request(
         &mut self,
         from: NodeId,
         term: u64,
@@ -316,38 +326,43 @@ impl Core {
         if membership < self.memberships.index() {
             return; // The peer may ask the wrong voters.
         }
-        self.lead_peer_read(Reader::HealingPeer(from), term, request_id);
+        self.lead_peer_read(Reader::PeerAfterLoss(from), term, request_id);
     }
 
     /// The leader of `term` says that everything committed with the help of lost entries is within
     /// `index`.
-    pub(super) fn on_heal_reply(&mut self, term: u64, request_id: u64, index: Option<u64>) {
+    pub(super) fn on_loss_recovery_reply(
+        &mut self,
+        term: u64,
+        request_id: u64,
+        index: Option<u64>,
+    ) {
         if term == self.term()
-            && let (Some(healing), Some(index)) = (&mut self.healing, index)
-            && healing.needs_upto()
-            && request_id == healing.request_id
+            && let (Some(loss_recovery), Some(index)) = (&mut self.loss_recovery, index)
+            && loss_recovery.needs_upto()
+            && request_id == loss_recovery.request_id
         {
-            healing.loss.upto = healing.loss.upto.min(index);
-            healing.is_upto_confirmed = true;
-            self.check_healed();
+            loss_recovery.loss.upto = loss_recovery.loss.upto.min(index);
+            loss_recovery.is_upto_confirmed = true;
+            self.check_loss_recovered();
         }
     }
 
-    /// Ends healing if the new commit index, or `upto`, shows that the node has caught up.
-    pub(super) fn check_healed(&mut self) {
-        let Some(&Healing {
+    /// Ends loss recovery if the new commit index, or `upto`, shows that the node has caught up.
+    pub(super) fn check_loss_recovered(&mut self) {
+        let Some(&LossRecovery {
             loss,
             lost_vote: None,
             ..
-        }) = self.healing.as_deref()
+        }) = self.loss_recovery.as_deref()
         else {
             return;
         };
         let committed_term = self.log.term(self.commit());
         if self.commit() >= loss.upto || committed_term.is_some_and(|term| term > loss.term) {
-            self.healing = None;
+            self.loss_recovery = None;
             let write = self.writes.issue(self.now_us);
-            self.outputs.push_back(Output::Healed { write });
+            self.outputs.push_back(Output::LossRecovered { write });
         }
     }
 }
