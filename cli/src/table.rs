@@ -76,8 +76,8 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
             }
         }
         if !hidden.is_empty() {
-            let note = format!("a wider terminal or `| cat` shows {}", hidden.join(", "));
-            lines.extend(out::wrap(&note, width));
+            let remark = format!("a wider terminal or `| cat` shows {}", hidden.join(", "));
+            lines.extend(out::wrap(&remark, width));
         }
         lines
     }

@@ -28,7 +28,7 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Condition, CliE
                 "path": inspection.path,
                 "sound": damage.is_empty(),
                 "damage": damage,
-                "notes": inspection.notes(),
+                "notes": inspection.remarks(),
             }));
         } else {
             out.line(inspection.path.display())?;
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &CommonArgs, out: &mut Output) -> Result<Condition, CliE
 
 /// The damage of the log, the snapshots and the feed, one line each.
 pub(crate) fn damage(inspection: &Inspection) -> Vec<String> {
-    [inspection.damage(), inspection.lost_notes.clone()].concat()
+    [inspection.damage(), inspection.lost_feed_records.clone()].concat()
 }
 
 pub(crate) fn condition(inspection: &Inspection) -> Condition {
@@ -55,9 +55,9 @@ pub(crate) fn condition(inspection: &Inspection) -> Condition {
     }
 }
 
-/// Prints the condition of a directory: notes, damage, and what the next start does.
+/// Prints the condition of a directory: remarks, damage, and what the next start does.
 pub(crate) fn conclusion(inspection: &Inspection, out: &mut Output) -> Result<(), CliError> {
-    for line in inspection.notes() {
+    for line in inspection.remarks() {
         out.line(format_args!("  note: {line}"))?;
     }
     let damage = damage(inspection);

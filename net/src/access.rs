@@ -9,8 +9,8 @@
 //! 3. The owner vouches for the sender after reading its first frames ([`Net::vet`]). That admits a
 //!    member which nobody can dial.
 //!
-//! Until then the sender is an *applicant*: it gets a hello without a note, and nothing else. It is
-//! no peer, so it displaces none. After `Config::hello_timeout` it is refused.
+//! Until then the sender is an *applicant*: it gets a hello without an introduction, and nothing
+//! else. It is no peer, so it displaces none. After `Config::hello_timeout` it is refused.
 //!
 //! An unclaimed node admits anybody, as an *unvetted* peer ([`Net::drop_unvetted`]).
 
@@ -172,7 +172,7 @@ impl<B: FrameBody> Net<B> {
         bytes: usize,
     ) -> Result<(), Reason> {
         let mut answer = self.hello_to(hello.node, &conn.guard);
-        answer.note.clear();
+        answer.introduction.clear();
         conn.state = State::Applying;
         conn.buffer
             .resize(MAX_HANDSHAKE_BYTES, HEADER_BYTES + MAX_HEAD_BYTES);

@@ -164,8 +164,9 @@ impl Client {
         deadline: Deadline,
     ) -> io::Result<Greeting> {
         let mut hello = hello(guard);
-        // A node ignores this note. A server that reads lines, such as Redis, answers it at once.
-        hello.note = b"\r\n".to_vec();
+        // A node ignores this introduction. A server that reads lines, such as Redis, answers it at
+        // once.
+        hello.introduction = b"\r\n".to_vec();
         if let Loaded::None = guard {
             hello.guard_nonce = password.0;
         }
@@ -346,7 +347,7 @@ impl Client {
 /// The hello of a client, which is no node.
 pub(crate) fn hello(guard: &Loaded) -> Hello {
     Hello {
-        note: Vec::new(),
+        introduction: Vec::new(),
         version: PROTOCOL_VERSION,
         oldest: OLDEST_PROTOCOL_VERSION,
         cluster: 0,

@@ -10,7 +10,7 @@ use crate::hello::Refusal;
 /// The target of all log lines of this crate, so that a filter for `ringraft` includes them.
 pub(crate) const LOG_TARGET: &str = "ringraft::net";
 
-/// A contact with a node of another cluster that has shown a note.
+/// A contact with a node of another cluster that has shown an introduction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Foreign {
@@ -20,8 +20,9 @@ pub struct Foreign {
     pub cluster: u64,
     /// Whether this node has dialed it, at the address that it has for that id.
     pub was_dialed: bool,
-    /// The note that the other node has passed to [`Net::set_note`](crate::Net::set_note).
-    pub note: Vec<u8>,
+    /// The introduction that the other node has passed to
+    /// [`Net::set_introduction`](crate::Net::set_introduction).
+    pub introduction: Vec<u8>,
 }
 
 /// An event reported by [`Net::poll`](crate::Net::poll). For one peer the order is: `Up`, its

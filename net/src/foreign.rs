@@ -1,16 +1,17 @@
-//! Contacts with nodes of other clusters. They are refused, but both sides may first exchange a
-//! note: bytes that the owner of the network interprets. The owner can then tell whether the other
-//! node belongs to a cluster that it was meant to be part of.
+//! Contacts with nodes of other clusters. They are refused, but both sides may first exchange an
+//! *introduction*, which `docs/wire_format.md` calls a note: bytes that the owner of the network
+//! interprets. The owner can then tell whether the other node belongs to a cluster that it was
+//! meant to be part of.
 //!
-//! A note travels in the hello. So it counts only once the guard has accepted the other side, and a
-//! node that shows none is told nothing but the refusal.
+//! An introduction travels in the hello. So it counts only once the guard has accepted the other
+//! side, and a node that shows none is told nothing but the refusal.
 
 use ringraft_session::NodeId;
 
 use crate::body::FrameBody;
 use crate::conn::{Conn, State};
 use crate::event::{Foreign, Reason};
-use crate::hello::{HELLO, Hello, MAX_NOTE_BYTES, PING, PROOF, Refusal};
+use crate::hello::{HELLO, Hello, MAX_INTRODUCTION_BYTES, PING, PROOF, Refusal};
 use crate::net::Net;
 use crate::send_queue::Lane;
 use crate::uid::ClusterUid;
@@ -20,12 +21,12 @@ use crate::uid::ClusterUid;
 const MAX_WAITING: usize = 64;
 
 impl<B: FrameBody> Net<B> {
-    /// Sets the note for nodes of other clusters. An empty one, or one of more than 685 bytes, is
-    /// not shown.
-    pub fn set_note(&mut self, note: Vec<u8>) {
-        self.note = note;
-        if self.note.len() > MAX_NOTE_BYTES {
-            self.note.clear();
+    /// Sets the introduction for nodes of other clusters. An empty one, or one of more than 685
+    /// bytes, is not shown.
+    pub fn set_introduction(&mut self, introduction: Vec<u8>) {
+        self.introduction = introduction;
+        if self.introduction.len() > MAX_INTRODUCTION_BYTES {
+            self.introduction.clear();
         }
     }
 
@@ -35,7 +36,7 @@ impl<B: FrameBody> Net<B> {
     }
 
     /// Takes the id of a node that has dialed this one in place of another, and its refusal. Those
-    /// that exchange notes come by [`next_foreign`](Self::next_foreign).
+    /// that exchange introductions come by [`next_foreign`](Self::next_foreign).
     pub fn next_misdial(&mut self) -> Option<(NodeId, Refusal)> {
         self.misdials.pop_front()
     }
@@ -100,14 +101,14 @@ impl<B: FrameBody> Net<B> {
         }
     }
 
-    /// Takes the note in the hello of a node that is about to be refused for its cluster, and shows
-    /// this node's own. Returns whether there was one.
-    pub(crate) fn exchange_notes(&mut self, conn: &mut Conn, hello: &Hello) -> bool {
+    /// Takes the introduction in the hello of a node that is about to be refused for its cluster,
+    /// and shows this node's own. Returns whether there was one.
+    pub(crate) fn exchange_introductions(&mut self, conn: &mut Conn, hello: &Hello) -> bool {
         let dialed = conn.peer();
         let is_meant = hello.target == self.config.node_id
             && hello.node != self.config.node_id
             && dialed.is_none_or(|dialed| dialed == hello.node);
-        if hello.note.is_empty() || !is_meant || !self.is_proven(conn, hello) {
+        if hello.introduction.is_empty() || !is_meant || !self.is_proven(conn, hello) {
             return false;
         }
         let is_search = dialed.is_some_and(|id| self.connected(id));
@@ -116,11 +117,11 @@ impl<B: FrameBody> Net<B> {
                 peer: hello.node,
                 cluster: hello.cluster,
                 was_dialed: dialed.is_some(),
-                note: hello.note.clone(),
+                introduction: hello.introduction.clone(),
             });
         }
-        if conn.state == State::Unidentified && !self.note.is_empty() {
-            // If these cannot be sent, the other side only misses the note.
+        if conn.state == State::Unidentified && !self.introduction.is_empty() {
+            // If these cannot be sent, the other side only misses the introduction.
             let own = self.hello_to(hello.node, &conn.guard).encode();
             let _ = conn.send_at_once(HELLO, &own);
             if let Some(proof) = conn.exchange.as_mut().map(|keys| keys.answer(&own)) {

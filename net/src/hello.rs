@@ -1,18 +1,18 @@
 //! The handshake: the hello each side sends first, its checks, and the refusal.
 //!
 //! ```text
-//! hello   0 magic "RINGRAFT" | 8 version u16 | 10 oldest u16 | 12 flags u16 | 14 note length u16 | 16 cluster u64
+//! hello   0 magic "RINGRAFT" | 8 version u16 | 10 oldest u16 | 12 flags u16 | 14 introduction length u16 | 16 cluster u64
 //!         | 24 node u64 | 32 target u64 | 40 nonce u64 | 48 guard u16 | 50 address length u16
-//!         | 52 guard nonce, 32 bytes | 84 address, then the note (`foreign.rs`), then the uid u64 if bit 0 of the flags is set
+//!         | 52 guard nonce, 32 bytes | 84 address, then the introduction (`foreign.rs`), then the uid u64 if bit 0 of the flags is set
 //! refuse  0 code u8 | 1 the refusing side's value u64 | 9 the refused side's value u64 | 17
 //! ```
 //!
 //! The dialing side speaks first. The accepting side answers only a hello that passes its checks,
-//! and shows its note only to a node that it admits (`access.rs`). Bytes after these layouts are
-//! ignored: later versions may append fields.
+//! and shows its introduction only to a node that it admits (`access.rs`). Bytes after these
+//! layouts are ignored: later versions may append fields.
 //!
-//! A hello identifies a process and its place in a cluster. Only its note says something about what
-//! the process stores.
+//! A hello identifies a process and its place in a cluster. Only its introduction says something
+//! about what the process stores.
 
 use std::fmt;
 
@@ -71,9 +71,10 @@ pub(crate) const PROOF_BYTES: usize = 32;
 const HELLO_BYTES: usize = 84;
 /// Maximum length of the address in a hello.
 pub(crate) const MAX_ADDRESS_BYTES: usize = 255;
-/// Maximum length of the note in a hello.
-pub(crate) const MAX_NOTE_BYTES: usize = MAX_HANDSHAKE_BYTES - HELLO_BYTES - MAX_ADDRESS_BYTES;
-/// A bit of the flags: the uid of the cluster follows the note. No host has both.
+/// Maximum length of the introduction in a hello.
+pub(crate) const MAX_INTRODUCTION_BYTES: usize =
+    MAX_HANDSHAKE_BYTES - HELLO_BYTES - MAX_ADDRESS_BYTES;
+/// A bit of the flags: the uid of the cluster follows the introduction. No host has both.
 const HAS_UID: u16 = 1;
 /// The refusal of an administration client at a port for clients.
 pub(crate) const WRONG_PORT: Refusal = Refusal::Other { code: 13 };
@@ -102,8 +103,8 @@ pub(crate) struct Hello {
     pub(crate) guard_nonce: [u8; PROOF_BYTES],
     /// Where others reach it, as `host:port`; empty if it does not say.
     pub(crate) address: String,
-    /// The note for a node of another cluster; mostly empty.
-    pub(crate) note: Vec<u8>,
+    /// The introduction for a node of another cluster; mostly empty.
+    pub(crate) introduction: Vec<u8>,
 }
 
 impl Hello {
@@ -114,7 +115,7 @@ impl Hello {
         bytes.extend_from_slice(&self.oldest.to_le_bytes());
         let has_uid = self.uid.anchor().is_some();
         bytes.extend_from_slice(&(u16::from(has_uid) * HAS_UID).to_le_bytes());
-        bytes.extend_from_slice(&(self.note.len() as u16).to_le_bytes());
+        bytes.extend_from_slice(&(self.introduction.len() as u16).to_le_bytes());
         let (node, target) = (self.node.to_u64(), self.target.to_u64());
         for value in [self.cluster, node, target, self.nonce] {
             bytes.extend_from_slice(&value.to_le_bytes());
@@ -123,7 +124,7 @@ impl Hello {
         bytes.extend_from_slice(&(self.address.len() as u16).to_le_bytes());
         bytes.extend_from_slice(&self.guard_nonce);
         bytes.extend_from_slice(self.address.as_bytes());
-        bytes.extend_from_slice(&self.note);
+        bytes.extend_from_slice(&self.introduction);
         if has_uid {
             bytes.extend_from_slice(&self.uid.0.to_le_bytes());
         }
@@ -140,7 +141,7 @@ impl Hello {
         let (versions, guard) = (u32_at(head, 8), u32_at(head, 48));
         let (address, rest) = head[HELLO_BYTES..].split_at_checked((guard >> 16) as usize)?;
         let flags = u32_at(head, 12);
-        let (note, rest) = rest
+        let (introduction, rest) = rest
             .split_at_checked((flags >> 16) as usize)
             .unwrap_or_default();
         let uid = rest.first_chunk().filter(|_| flags as u16 & HAS_UID != 0);
@@ -161,7 +162,7 @@ impl Hello {
             guard: guard as u16,
             guard_nonce: head[52..HELLO_BYTES].try_into().expect("32 bytes"),
             address: address.to_owned(),
-            note: note.to_vec(),
+            introduction: introduction.to_vec(),
         })
     }
 }
@@ -543,7 +544,7 @@ mod tests {
 
     fn node_3() -> Hello {
         Hello {
-            note: Vec::new(),
+            introduction: Vec::new(),
             version: 2,
             oldest: 2,
             cluster: 0xC1,
@@ -750,7 +751,7 @@ mod tests {
             guard: u16, guard_nonce: [u8; 32], address in "([a-z0-9.-]{1,249}:[0-9]{1,4})?",
         ) {
             let (node, target) = (NodeId(node), NodeId(target));
-            let hello = Hello { note: Vec::new(), uid: ClusterUid(uid),
+            let hello = Hello { introduction: Vec::new(), uid: ClusterUid(uid),
                 version, oldest, cluster, node, target, nonce, guard, guard_nonce, address,
             };
             let head = [&hello.encode()[..], b"added later"].concat();

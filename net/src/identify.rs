@@ -33,9 +33,9 @@ impl<B: FrameBody> Net<B> {
             guard: guard.kind(),
             guard_nonce: guard.nonce(),
             address: self.config.address.clone(),
-            note: match target {
+            introduction: match target {
                 NodeId::NONE => Vec::new(), // A client.
-                _ => self.note.clone(),
+                _ => self.introduction.clone(),
             },
         }
     }
@@ -156,10 +156,10 @@ impl<B: FrameBody> Net<B> {
         if let Err(refusal) = checked {
             if let Refusal::Cluster { ours, theirs } = refusal
                 && may_enter
-                && self.exchange_notes(conn, &hello)
+                && self.exchange_introductions(conn, &hello)
             {
                 if conn.peer().is_some() {
-                    // The dialed node has answered only in order to show its note.
+                    // The dialed node has answered only in order to show its introduction.
                     let (ours, theirs) = (theirs, ours);
                     return Err(Reason::RefusedByPeer(Refusal::Cluster { ours, theirs }));
                 }

@@ -89,8 +89,8 @@ pub struct Net<B> {
     pub(crate) notices: VecDeque<Notice>,
     /// Connections of clients that the owner has not taken yet.
     pub(crate) clients: VecDeque<Client>,
-    /// See [`Net::set_note`].
-    pub(crate) note: Vec<u8>,
+    /// See [`Net::set_introduction`].
+    pub(crate) introduction: Vec<u8>,
     /// Contacts with nodes of other clusters that the owner has not taken yet.
     pub(crate) foreign: VecDeque<Foreign>,
     /// The ids of nodes that have dialed this one in place of another, and their refusals.
@@ -159,7 +159,7 @@ impl<B: FrameBody> Net<B> {
             peers: Vec::new(),
             notices: VecDeque::with_capacity(16),
             clients: VecDeque::new(),
-            note: Vec::new(),
+            introduction: Vec::new(),
             foreign: VecDeque::new(),
             misdials: VecDeque::new(),
             declared_names: DeclaredNames::default(),

@@ -619,7 +619,7 @@ impl Builder<Node> {
     /// The most descriptors that the node uses at any time. The rest of the process's limit is left
     /// for clients and the state machine.
     ///
-    /// The feed comes on top: one descriptor while the group writes notes, and one for each
+    /// The feed comes on top: one descriptor while the group writes feed records, and one for each
     /// subscriber while it reads. When descriptors run out, the log and the network use their
     /// reserves, and close the unidentified connection that was silent longest. Beyond the
     /// reserves, a group logs `file not opened` and waits, as it does for a slow disk.

@@ -277,8 +277,8 @@ impl StatusLink for Connections {
         self.announce();
     }
 
-    fn introduce(&mut self, cluster: u64, note: Vec<u8>) {
-        self.net.set_note(note);
+    fn introduce(&mut self, cluster: u64, introduction: Vec<u8>) {
+        self.net.set_introduction(introduction);
         self.net.set_cluster(cluster);
     }
 
@@ -391,7 +391,7 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
                 cluster: foreign.cluster,
                 was_dialed: foreign.was_dialed,
             };
-            Multiplexer::foreign(from, &foreign.note, groups);
+            Multiplexer::foreign(from, &foreign.introduction, groups);
         }
         while let Some((peer, refusal)) = net.next_misdial() {
             Multiplexer::misdial(peer, refusal, groups);

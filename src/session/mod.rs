@@ -94,7 +94,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 use storage::lock::Mutex;
 
 use crate::state_machine::call::release;
@@ -478,7 +478,8 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         ) = self.outer.current();
         let mut firing = timer;
         for session in self.table.ended.drain(..) {
-            self.outer.note(Note::SessionEnded(session));
+            self.outer
+                .add_feed_record(FeedRecord::SessionEnded(session));
             machine.end_session(&mut SessionEnd {
                 session,
                 index,
@@ -491,7 +492,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         // The entry fires a timer, and `end_session` has just cancelled or moved that timer. So the
         // timer must not fire.
         if firing != timer {
-            self.outer.note(Note::Skipped);
+            self.outer.add_feed_record(FeedRecord::Skipped);
             self.current = None;
         }
     }
@@ -528,7 +529,7 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
                 match self.table.admit(&entry, reply) {
                     Admission::Answered => None,
                     Admission::Skipped => {
-                        self.outer.note(Note::Skipped);
+                        self.outer.add_feed_record(FeedRecord::Skipped);
                         None
                     }
                     Admission::Apply(offset, slot) => Some((offset, Some(slot))),
@@ -559,8 +560,8 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
         (inner, reply)
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.outer.note(note);
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.outer.add_feed_record(feed_record);
     }
 
     fn end(&mut self, end: End) {

@@ -16,7 +16,7 @@
 //! first answer, instead of applying the command twice.
 
 use ringraft_session::{Answer, Request};
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 
 use crate::session::table::{Admission, Table};
 use crate::state_machine::changes::{put_part, seal, take, take_part};
@@ -190,8 +190,8 @@ impl Lend for LoggedBatch<'_, '_> {
         self.batch.first_timer_set();
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.batch.note(note);
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.batch.add_feed_record(feed_record);
     }
 }
 

@@ -93,8 +93,10 @@ impl StatusLink for SimConnections {
         self.announce();
     }
 
-    fn introduce(&mut self, cluster: u64, note: Vec<u8>) {
-        self.network.state().introduce(self.me, cluster, note);
+    fn introduce(&mut self, cluster: u64, introduction: Vec<u8>) {
+        self.network
+            .state()
+            .introduce(self.me, cluster, introduction);
     }
 
     fn contest(&mut self, peer: NodeId) {
@@ -211,14 +213,14 @@ impl SimConnections {
                 Rejection::Foreign {
                     cluster,
                     was_dialed,
-                    note,
+                    introduction,
                 } => {
                     let from = StatusSender {
                         id: peer,
                         cluster,
                         was_dialed,
                     };
-                    Multiplexer::foreign(from, &note, groups);
+                    Multiplexer::foreign(from, &introduction, groups);
                 }
             }
             taken += 1;

@@ -177,12 +177,15 @@ fn a_node_that_was_reset_empty_yields_to_the_data_and_can_be_resumed() {
 }
 
 #[test]
-fn a_node_ends_if_the_notes_before_a_checkpoint_cannot_be_flushed() {
-    let has_notes_and_checkpoints = |(_, world): &(u64, World<'_>)| {
+fn a_node_ends_if_the_feed_records_before_a_checkpoint_cannot_be_flushed() {
+    let has_feed_records_and_checkpoints = |(_, world): &(u64, World<'_>)| {
         let workload = &world.groups[0].workload;
         workload.has_subscribers && workload.has_checkpoints
     };
-    for (_, mut world) in worlds_of_three().filter(has_notes_and_checkpoints).take(20) {
+    for (_, mut world) in worlds_of_three()
+        .filter(has_feed_records_and_checkpoints)
+        .take(20)
+    {
         (world.hosts.iter_mut()).for_each(|host| host.is_driven = false);
         world.end_faults().expect("nothing fails");
         run_for_timeouts(&mut world, 10);

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use storage::feed::Notes;
+use storage::feed::FeedRecords;
 
 use crate::state_machine::batch::EntryStamp;
 use crate::state_machine::timers::Timers;
@@ -30,13 +30,18 @@ pub(crate) struct Span {
 pub(crate) struct Changes<'a> {
     pub(crate) span: Span,
     pub(crate) timers: &'a [u8],
-    pub(crate) notes: Notes<'a>,
+    pub(crate) feed_records: FeedRecords<'a>,
     pub(crate) sessions: &'a [u8],
 }
 
 impl Span {
     /// Replaces `out` by a record without sessions.
-    pub(crate) fn encode(self, timers: &mut Timers, notes: Notes<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn encode(
+        self,
+        timers: &mut Timers,
+        feed_records: FeedRecords<'_>,
+        out: &mut Vec<u8>,
+    ) {
         out.clear();
         out.extend([0; 4]);
         out.extend(VERSION.to_le_bytes());
@@ -44,7 +49,7 @@ impl Span {
         let numbers = [self.after, self.last, self.stamp.term, self.stamp.time_us];
         out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         put_part(out, |out| timers.take_changes(out));
-        put_part(out, |out| out.extend_from_slice(notes.0));
+        put_part(out, |out| out.extend_from_slice(feed_records.0));
         seal(out);
     }
 }
@@ -129,7 +134,7 @@ impl<'a> Changes<'a> {
                 effective_version,
             },
             timers: take_part(&mut bytes)?,
-            notes: Notes(take_part(&mut bytes)?),
+            feed_records: FeedRecords(take_part(&mut bytes)?),
             sessions: bytes,
         })
     }
@@ -148,7 +153,7 @@ mod tests {
             stamp,
             effective_version,
         }
-        .encode(timers, Notes(b"notes"), &mut out);
+        .encode(timers, FeedRecords(b"notes"), &mut out);
         out
     }
 

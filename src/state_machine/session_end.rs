@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 
 use crate::state_machine::batch::Lend;
 use crate::state_machine::timers::{self, TimerError};
@@ -59,7 +59,8 @@ impl SessionEnd<'_> {
     /// Emits an output, as [`Batch::emit`](crate::Batch::emit) does. In the feed it follows the end
     /// of the session.
     pub fn emit(&mut self, output: &[u8]) {
-        self.batch.note(Note::SessionOutput(output));
+        self.batch
+            .add_feed_record(FeedRecord::SessionOutput(output));
     }
 }
 

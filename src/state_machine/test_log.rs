@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use storage::feed::{Note, Notes};
+use storage::feed::{FeedRecord, FeedRecords};
 
 use crate::state_machine::changes::Span;
 use crate::state_machine::timers::Timers;
@@ -125,7 +125,7 @@ impl TestLog {
             effective_version: machine.version_in_force(),
         };
         let mut changes = Vec::new();
-        span.encode(&mut self.timers, Notes(&[]), &mut changes);
+        span.encode(&mut self.timers, FeedRecords(&[]), &mut changes);
         (machine.durable()).map_or(Ok(()), |it| it.save_changes(last, &changes))
     }
 
@@ -267,8 +267,8 @@ impl<C: AsRef<[u8]>> Lend for Commands<'_, C> {
         (entry, &mut self.replies[at])
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.log.outputs.extend(note.output().map(Vec::from));
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.log.outputs.extend(feed_record.output().map(Vec::from));
     }
 
     fn end(&mut self, _: End) {
@@ -288,9 +288,9 @@ mod tests {
 
     /// Notes index and time of each command, ends a batch at `s`, and returns early at `r`.
     #[derive(Default)]
-    struct Notes(Vec<(Index, u64)>, usize);
+    struct Times(Vec<(Index, u64)>, usize);
 
-    impl StateMachine for Notes {
+    impl StateMachine for Times {
         fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
             self.1 += 1;
             while let Some((entry, reply)) = batch.next() {
@@ -310,15 +310,15 @@ mod tests {
 
     #[test]
     fn batches_continue_the_log_and_end_as_on_a_node() {
-        let (mut log, mut notes) = (TestLog::default(), Notes::default());
-        let replies = log.apply(&mut notes, ["a", "s", "b"]).expect("applied");
+        let (mut log, mut times) = (TestLog::default(), Times::default());
+        let replies = log.apply(&mut times, ["a", "s", "b"]).expect("applied");
         assert_eq!(replies, [b"a", b"s", b"b"]);
-        assert_eq!(notes.1, 2, "a batch ends at the snapshot");
+        assert_eq!(times.1, 2, "a batch ends at the snapshot");
         log.advance_time(Duration::from_millis(1));
-        log.apply(&mut notes, [b"c"]).expect("applied");
-        assert_eq!(notes.0, [(1, 0), (2, 0), (3, 0), (4, 1000)]);
-        log.apply(&mut notes, ["r"]).expect("it was the last one");
-        let error = log.apply(&mut notes, ["r", "d"]).expect_err("one is left");
+        log.apply(&mut times, [b"c"]).expect("applied");
+        assert_eq!(times.0, [(1, 0), (2, 0), (3, 0), (4, 1000)]);
+        log.apply(&mut times, ["r"]).expect("it was the last one");
+        let error = log.apply(&mut times, ["r", "d"]).expect_err("one is left");
         assert!(error.to_string().contains("after 1 of 2"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
 //! The member status: a node's description of its own place in the life cycle of a group: whether
 //! it has history, whom it takes for members, and what its list asks for. It passes also between
-//! nodes that refuse each other: as a frame within a cluster, and as the note of a hello between
-//! clusters (`net/src/foreign.rs`).
+//! nodes that refuse each other: as a frame within a cluster, and as the introduction of a hello
+//! between clusters (`net/src/foreign.rs`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::wire::HeadError;
 
 /// A head without a body, on the small lane.
 pub(crate) const MEMBER_STATUS: u8 = 0xE4;
-/// Members and listed nodes, at most. With these a member status fits into a note.
+/// Members and listed nodes, at most. With these a member status fits into an introduction.
 pub(crate) const MAX_DIALED_NODES: usize = 64;
 
 const FIXED: usize = 32;
@@ -77,9 +77,9 @@ pub(crate) struct MemberStatus {
     /// The [`address_number`] of its own address.
     pub(crate) own_address: u32,
     pub(crate) dialed_nodes: Vec<DialedNode>,
-    /// The node's own address. Empty in a note.
+    /// The node's own address. Empty in an introduction.
     pub(crate) address: String,
-    /// The node's list, if the members follow that. `None` in a note.
+    /// The node's list, if the members follow that. `None` in an introduction.
     pub(crate) list: Option<Arc<Membership>>,
     /// Since when this directory has been connected, on the receiver's clock. It is not sent.
     pub(crate) since_us: u64,
@@ -142,7 +142,7 @@ impl MemberStatus {
     }
 
     /// The form that a node of another cluster gets.
-    pub(crate) fn encode_note(&self) -> Vec<u8> {
+    pub(crate) fn encode_introduction(&self) -> Vec<u8> {
         match *self.lineage {
             [] => self.encode_fixed(),
             _ => self.encode_with(&[], &[]),
@@ -190,8 +190,8 @@ impl MemberStatus {
         out
     }
 
-    /// Reads a head or a note. Unknown flags, and bytes after the last part, are those of a later
-    /// version.
+    /// Reads a head or an introduction. Unknown flags, and bytes after the last part, are those of
+    /// a later version.
     pub(crate) fn decode(head: &[u8]) -> Result<Self, HeadError> {
         Self::read(&mut Bytes(head)).ok_or(HeadError::Value {
             kind: MEMBER_STATUS,
@@ -216,7 +216,7 @@ impl MemberStatus {
         };
         let dialed_nodes =
             (count <= MAX_DIALED_NODES).then(|| (0..count).map(node).collect::<Option<_>>())??;
-        // Most notes have none of the parts.
+        // Most introductions have none of the parts.
         let mut part = || match bytes.0 {
             [] => Some(&[][..]),
             _ => bytes.take_part(),
@@ -327,10 +327,10 @@ mod tests {
         let longer = [&head[..], b"new part"].concat();
         assert_eq!(MemberStatus::decode(&longer).as_ref(), Ok(&member_status));
         // A head may end before any part.
-        let note = member_status.encode_fixed().len();
+        let introduction = member_status.encode_fixed().len();
         let ends = [
-            note,
-            note + 6,
+            introduction,
+            introduction + 6,
             head.len() - 22,
             head.len() - 20,
             head.len() - 18,
@@ -341,21 +341,24 @@ mod tests {
     }
 
     #[test]
-    fn a_note_keeps_its_bytes() {
+    fn an_introduction_keeps_its_bytes() {
         let fixed = [7, 8, u64::MAX].map(u64::to_le_bytes).concat();
         let rest = [
             10, 0, 0, 0, 0x52, 0, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 1,
         ];
-        assert_eq!(member_status(1).encode_note(), [&fixed[..], &rest].concat());
+        assert_eq!(
+            member_status(1).encode_introduction(),
+            [&fixed[..], &rest].concat()
+        );
     }
 
     #[test]
-    fn the_longest_note_fits_into_a_hello() {
+    fn the_longest_introduction_fits_into_a_hello() {
         let mut longest = member_status(100);
         longest.lineage = [HistoryId(9); 1 + MAX_ANCESTORS].into();
-        let note = longest.encode_note();
-        assert!(note.len() <= 685, "{}", note.len());
-        let read = MemberStatus::decode(&note).expect("it was just written");
+        let introduction = longest.encode_introduction();
+        assert!(introduction.len() <= 685, "{}", introduction.len());
+        let read = MemberStatus::decode(&introduction).expect("it was just written");
         assert_eq!(
             (read.dialed_nodes.len(), read.list),
             (MAX_DIALED_NODES, None)

@@ -26,7 +26,7 @@ impl StateMachine for Nothing {
     fn query(&self, _query: &[u8], _reply: &mut Vec<u8>) {}
 }
 
-/// Emits an output for each command, so that its group writes notes.
+/// Emits an output for each command, so that its group writes feed records.
 struct Echo;
 
 impl StateMachine for Echo {

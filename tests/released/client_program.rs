@@ -1,7 +1,7 @@
 //! A user of `ringraft-client`, which the script `run` builds with the client of the last release.
 //!
 //! Its arguments are the file of a shared key and the addresses of three nodes, which run the state
-//! machine of `library/notes.rs`. It prints a line to ask `library/client.rs` for a fault.
+//! machine of `library/memos.rs`. It prints a line to ask `library/client.rs` for a fault.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,11 +62,11 @@ fn main() -> Outcome<()> {
         1
     );
     let state = String::from_utf8(client.read(b"", Consistency::Linearizable)?.wait()?.bytes)?;
-    let notes: Vec<&str> = state.lines().skip(1).collect();
-    assert_eq!(notes.len() as u64, count, "each command counts");
+    let memos: Vec<&str> = state.lines().skip(1).collect();
+    assert_eq!(memos.len() as u64, count, "each command counts");
     assert_eq!(
-        BTreeSet::from_iter(&notes).len(),
-        notes.len(),
+        BTreeSet::from_iter(&memos).len(),
+        memos.len(),
         "no command counts twice"
     );
 
@@ -88,7 +88,7 @@ fn main() -> Outcome<()> {
             }
         }
     }
-    assert!(commands == notes, "the feed has the order of the state");
+    assert!(commands == memos, "the feed has the order of the state");
     assert_eq!((ended, timer), (closed, Some((7, due))));
     client.close()?.wait()?;
     println!("{count} commands counted once");
@@ -116,7 +116,7 @@ fn read_in_each_way(client: &Client, written: u64) -> Outcome<()> {
     Ok(())
 }
 
-/// Uses the only group, without adding a note, and asks for a group that no node has.
+/// Uses the only group, without adding a memo, and asks for a group that no node has.
 fn use_many_groups(addresses: &[String], options: &Options) -> Outcome<()> {
     let cluster = ringraft_client::Cluster::new(addresses, options)?;
     let time = cluster.group(0).propose(b"time")?.wait()?;

@@ -66,8 +66,8 @@ fn read(path: &Path) -> Option<String> {
 fn describe(hash: &str, is_modified: bool) -> Option<String> {
     let is_hash = hash.bytes().all(|byte| byte.is_ascii_hexdigit());
     let short = hash.get(..DIGITS).filter(|_| is_hash)?;
-    let note = if is_modified { ", modified" } else { "" };
-    Some(format!("{short}{note}"))
+    let suffix = if is_modified { ", modified" } else { "" };
+    Some(format!("{short}{suffix}"))
 }
 
 #[cfg(test)]

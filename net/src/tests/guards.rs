@@ -99,19 +99,19 @@ fn refusal(one: &Guard, two: &Guard) -> Reason {
     found.expect("until says so")
 }
 
-/// Node 1, which dials, and node 2, in different clusters and each with a note.
+/// Node 1, which dials, and node 2, in different clusters and each with an introduction.
 fn foreign_nodes(one: &Guard, two: &Guard) -> World {
     let mut world = nodes(one, two);
     for id in [1, 2] {
         let net = &mut world.node(id).net;
         net.set_cluster(10 * u64::from(id));
-        net.set_note(vec![id as u8; 685]);
+        net.set_introduction(vec![id as u8; 685]);
     }
     world
 }
 
 #[test]
-fn nodes_of_different_clusters_show_each_other_their_notes_and_can_become_peers() {
+fn nodes_of_different_clusters_show_each_other_their_introductions_and_can_become_peers() {
     let (files, authority) = (Files::new(), Authority::new());
     let shared = Guard::shared_key(files.write("key", &key('a'))).expect("a key");
     let certified = ["node-1.test", "node-2.test"].map(|name| tls(&authority, &files, name));
@@ -127,7 +127,7 @@ fn nodes_of_different_clusters_show_each_other_their_notes_and_can_become_peers(
                 (foreign.peer, foreign.cluster),
                 (NodeId(peer), 10 * u64::from(peer))
             );
-            assert_eq!(foreign.note, [peer as u8; 685]);
+            assert_eq!(foreign.introduction, [peer as u8; 685]);
             assert!(!net.connected(NodeId(peer)));
         }
         world.node(1).net.set_cluster(20);
@@ -138,7 +138,7 @@ fn nodes_of_different_clusters_show_each_other_their_notes_and_can_become_peers(
 }
 
 #[test]
-fn a_note_counts_only_from_a_node_that_the_guard_accepts() {
+fn an_introduction_counts_only_from_a_node_that_the_guard_accepts() {
     let (files, authority) = (Files::new(), Authority::new());
     let keys = ['a', 'b'].map(|seed| files.write(&seed.to_string(), &key(seed)));
     let keys = keys.map(|path| Guard::shared_key(path).expect("a key"));

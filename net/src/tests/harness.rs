@@ -308,7 +308,7 @@ pub(super) fn frame(kind: u8, head: &[u8], body: &[u8]) -> Vec<u8> {
 /// The hello of a node, with the nonce that the harness gives that node.
 pub(super) fn hello(node: u32, target: u32) -> Hello {
     Hello {
-        note: Vec::new(),
+        introduction: Vec::new(),
         version: 2,
         oldest: 2,
         cluster: CLUSTER,

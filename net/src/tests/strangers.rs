@@ -57,7 +57,7 @@ fn vet(world: &mut World, mut frames: usize) {
 #[test]
 fn a_stranger_learns_nothing_and_displaces_nobody() {
     let mut world = World::connected(2, |_| {});
-    world.node(1).net.set_note(b"a secret".to_vec());
+    world.node(1).net.set_introduction(b"a secret".to_vec());
     let seen = world.node(1).seen.len();
     let of_another_process = Hello {
         nonce: 7,
@@ -67,7 +67,7 @@ fn a_stranger_learns_nothing_and_displaces_nobody() {
     world.pass(Config::new(0, NodeId(1), 0).backoff_max);
     let mut raw = dial(&mut world, of_another_process);
     let answer = next_hello(&mut raw, &mut world);
-    assert_eq!((answer.note, answer.guard_nonce), (vec![], [0; 32]));
+    assert_eq!((answer.introduction, answer.guard_nonce), (vec![], [0; 32]));
     raw.write(&frame(1, b"a guess", &[]));
     vet(&mut world, 1);
     expect_refusal(&mut raw, &mut world, 2);
@@ -76,12 +76,12 @@ fn a_stranger_learns_nothing_and_displaces_nobody() {
 }
 
 #[test]
-fn a_stranger_of_another_cluster_neither_gets_a_note_nor_leaves_one() {
+fn a_stranger_of_another_cluster_neither_gets_an_introduction_nor_leaves_one() {
     let mut world = World::connected(2, |_| {});
-    world.node(1).net.set_note(b"a secret".to_vec());
+    world.node(1).net.set_introduction(b"a secret".to_vec());
     let foreign = Hello {
         cluster: 9,
-        note: b"stop yourself".to_vec(),
+        introduction: b"stop yourself".to_vec(),
         ..hello(3, 1)
     };
     let mut raw = dial(&mut world, foreign);

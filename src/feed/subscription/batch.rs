@@ -1,10 +1,10 @@
-//! A batch of the feed: entries of the log, merged with their notes.
+//! A batch of the feed: entries of the log, merged with their feed records.
 
 use std::fmt;
 
 use ringraft_session::{Position, PositionParts, Request, wire};
 use storage::Slice;
-use storage::feed::{Note, Notes};
+use storage::feed::{FeedRecord, FeedRecords};
 use storage::record::Header;
 
 use crate::entry::{FROM_OWNER, KIND_COMMAND, KIND_TIMER};
@@ -85,7 +85,7 @@ impl<'a> From<wire::FeedEvent<'a>> for FeedEvent<'a> {
 /// Consecutive items of the feed; at least one. It is a copy, and may be kept for any time.
 pub struct AppliedBatch {
     pub(super) slice: Slice,
-    pub(super) notes: Vec<u8>,
+    pub(super) feed_records: Vec<u8>,
     /// The positions before and after the batch. The slice may go on after it.
     pub(super) begin: PositionParts,
     pub(super) end: PositionParts,
@@ -102,25 +102,26 @@ impl fmt::Debug for AppliedBatch {
 impl AppliedBatch {
     /// The items, in the order in which they happened in the state machine.
     pub fn items(&self) -> impl Iterator<Item = FeedItem<'_>> {
-        self.with_notes().flat_map(move |(header, payload, notes)| {
-            let entry = self.entry(&header, payload, notes.clone());
-            let events = (before_command(notes.clone()))
-                .chain(entry.map(event_of))
-                .chain(after_command(notes));
-            let item = move |(event, items)| FeedItem {
-                index: header.index,
-                time_us: header.time_us,
-                position: Position::from_parts(PositionParts {
-                    history: self.end.history,
-                    entry: header.index,
-                    stamp: EntryStamp::of(&header).hash(),
-                    items,
-                }),
-                event,
-            };
-            let numbered = events.zip(1..).skip(self.delivered(header.index));
-            numbered.map(item)
-        })
+        self.with_feed_records()
+            .flat_map(move |(header, payload, feed_records)| {
+                let entry = self.entry(&header, payload, feed_records.clone());
+                let events = (before_command(feed_records.clone()))
+                    .chain(entry.map(event_of))
+                    .chain(after_command(feed_records));
+                let item = move |(event, items)| FeedItem {
+                    index: header.index,
+                    time_us: header.time_us,
+                    position: Position::from_parts(PositionParts {
+                        history: self.end.history,
+                        entry: header.index,
+                        stamp: EntryStamp::of(&header).hash(),
+                        items,
+                    }),
+                    event,
+                };
+                let numbered = events.zip(1..).skip(self.delivered(header.index));
+                numbered.map(item)
+            })
     }
 
     /// The position after the batch.
@@ -128,11 +129,13 @@ impl AppliedBatch {
         Position::from_parts(self.end)
     }
 
-    fn with_notes(&self) -> impl Iterator<Item = (Header, &[u8], Notes<'_>)> {
-        let mut notes = Notes(&self.notes);
+    fn with_feed_records(&self) -> impl Iterator<Item = (Header, &[u8], FeedRecords<'_>)> {
+        let mut feed_records = FeedRecords(&self.feed_records);
         let count = self.end.entry + 1 - self.slice.first();
         let entries = self.slice.entries().take(count as usize);
-        entries.map(move |(header, payload)| (header, payload, notes.split_through(header.index)))
+        entries.map(move |(header, payload)| {
+            (header, payload, feed_records.split_through(header.index))
+        })
     }
 
     /// The number of an entry's items that the subscriber had before this batch.
@@ -147,15 +150,20 @@ impl AppliedBatch {
 
     /// The entry as the state machine got it, if it did.
     #[inline]
-    fn entry<'a>(&self, header: &Header, payload: &'a [u8], notes: Notes<'_>) -> Option<Entry<'a>> {
+    fn entry<'a>(
+        &self,
+        header: &Header,
+        payload: &'a [u8],
+        feed_records: FeedRecords<'_>,
+    ) -> Option<Entry<'a>> {
         if ![KIND_COMMAND, KIND_TIMER].contains(&header.kind) {
             return None;
         }
         let mut entry = Entry::of(header, payload);
-        for (_, note) in notes {
-            match note {
-                Note::Skipped => return None,
-                Note::Fired(due_us) => entry.due_us = Some(due_us),
+        for (_, feed_record) in feed_records {
+            match feed_record {
+                FeedRecord::Skipped => return None,
+                FeedRecord::Fired(due_us) => entry.due_us = Some(due_us),
                 _ => {}
             }
         }
@@ -172,10 +180,10 @@ impl AppliedBatch {
     }
 }
 
-fn before_command(notes: Notes<'_>) -> impl Iterator<Item = FeedEvent<'_>> {
-    notes.filter_map(|(_, note)| match note {
-        Note::SessionEnded(session) => Some(FeedEvent::SessionEnded { session }),
-        Note::SessionOutput(bytes) => Some(FeedEvent::Output(bytes)),
+fn before_command(feed_records: FeedRecords<'_>) -> impl Iterator<Item = FeedEvent<'_>> {
+    feed_records.filter_map(|(_, feed_record)| match feed_record {
+        FeedRecord::SessionEnded(session) => Some(FeedEvent::SessionEnded { session }),
+        FeedRecord::SessionOutput(bytes) => Some(FeedEvent::Output(bytes)),
         _ => None,
     })
 }
@@ -189,9 +197,9 @@ fn event_of(entry: Entry<'_>) -> FeedEvent<'_> {
     }
 }
 
-fn after_command(notes: Notes<'_>) -> impl Iterator<Item = FeedEvent<'_>> {
-    notes.filter_map(|(_, note)| match note {
-        Note::Output(bytes) => Some(FeedEvent::Output(bytes)),
+fn after_command(feed_records: FeedRecords<'_>) -> impl Iterator<Item = FeedEvent<'_>> {
+    feed_records.filter_map(|(_, feed_record)| match feed_record {
+        FeedRecord::Output(bytes) => Some(FeedEvent::Output(bytes)),
         _ => None,
     })
 }

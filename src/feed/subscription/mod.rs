@@ -1,5 +1,5 @@
 //! Subscriptions to the feed: the inputs and outputs of the state machine, copied from the log and
-//! its notes by the subscriber's own thread.
+//! its feed records by the subscriber's own thread.
 
 pub(crate) mod batch;
 pub(crate) mod error;
@@ -53,7 +53,7 @@ impl Node {
     }
 
     /// [`subscribe_at`](Node::subscribe_at) for a caller that asks for a batch at once, and learns
-    /// of a gap then. It reads no notes.
+    /// of a gap then. It reads no feed records.
     pub(crate) fn subscribe_unread(
         &self,
         position: Position,

@@ -1,4 +1,4 @@
-//! Reads the batch after a position from the log and its notes.
+//! Reads the batch after a position from the log and its feed records.
 //!
 //! Invariant: nothing is delivered before the position is *verified*: it names this history, and
 //! its entry is the one that this node has applied. By Raft's log matching, all earlier entries are
@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use ringraft_session::{Position, PositionParts};
-use storage::feed::{Cursor, NoteBatch, Notes, NotesError};
+use storage::feed::{Cursor, FeedReadError, FeedRecordBatch, FeedRecords};
 use storage::{Reader, Slice, record};
 
 use crate::entry::KIND_TIMER;
@@ -104,18 +104,20 @@ impl FeedReader {
 
     fn read_batch(&mut self, next: Index, last: Index) -> Result<AppliedBatch, SubscribeError> {
         let (last, _) = self.log.fit(next, last, BATCH_BYTES);
-        let notes = self
-            .notes(next, last.max(next))
-            .map_err(|error| match error {
-                NotesError::Gap { next } => self.compacted(next),
-                NotesError::Io(error) => SubscribeError::damaged(next, &error),
-            })?;
-        let slice = self.log.slice_as_stored(next, notes.last, BATCH_BYTES);
+        let feed_records =
+            self.feed_records(next, last.max(next))
+                .map_err(|error| match error {
+                    FeedReadError::Gap { next } => self.compacted(next),
+                    FeedReadError::Io(error) => SubscribeError::damaged(next, &error),
+                })?;
+        let slice = self
+            .log
+            .slice_as_stored(next, feed_records.last, BATCH_BYTES);
         let slice = slice.ok_or_else(|| self.compacted(next + 1))?;
-        let (entry, stamp) = self.verify_records(&slice, Notes(&notes.bytes))?;
+        let (entry, stamp) = self.verify_records(&slice, FeedRecords(&feed_records.bytes))?;
         Ok(AppliedBatch {
             slice,
-            notes: notes.bytes,
+            feed_records: feed_records.bytes,
             begin: self.position,
             end: PositionParts {
                 history: HistoryName::of(&self.shared).map_or(0, HistoryName::pack),
@@ -127,20 +129,24 @@ impl FeedReader {
         })
     }
 
-    /// The notes of the entries from `first` to at most `last`.
-    fn notes(&mut self, first: Index, last: Index) -> Result<NoteBatch, NotesError> {
-        let files = &self.shared.subscribers.notes;
-        let notes = files.read(&mut self.cursor, first, last)?;
-        if self.are_foreign(&notes) {
-            let next = notes.last + 1;
-            return Err(NotesError::Gap { next });
+    /// The feed records of the entries from `first` to at most `last`.
+    fn feed_records(
+        &mut self,
+        first: Index,
+        last: Index,
+    ) -> Result<FeedRecordBatch, FeedReadError> {
+        let files = &self.shared.subscribers.feed_records;
+        let feed_records = files.read(&mut self.cursor, first, last)?;
+        if self.are_foreign(&feed_records) {
+            let next = feed_records.last + 1;
+            return Err(FeedReadError::Gap { next });
         }
-        Ok(notes)
+        Ok(feed_records)
     }
 
-    /// Whether the notes were written for other entries than those in the log.
-    fn are_foreign(&self, notes: &NoteBatch) -> bool {
-        notes.proof.is_some_and(|(index, stamp)| {
+    /// Whether the feed records were written for other entries than those in the log.
+    fn are_foreign(&self, feed_records: &FeedRecordBatch) -> bool {
+        feed_records.proof.is_some_and(|(index, stamp)| {
             index <= self.last_applied()
                 && matches!(self.stamp_in_log(index), Ok(Some(own)) if own != stamp)
         })
@@ -151,7 +157,7 @@ impl FeedReader {
     fn verify_records(
         &mut self,
         slice: &Slice,
-        mut notes: Notes<'_>,
+        mut feed_records: FeedRecords<'_>,
     ) -> Result<(Index, EntryStamp), SubscribeError> {
         let (mut rest, mut index, mut verified) = (slice.as_ref(), slice.first(), None);
         loop {
@@ -161,7 +167,7 @@ impl FeedReader {
                     return verified.ok_or_else(|| SubscribeError::damaged(index, &error));
                 }
             };
-            if record.header.kind == KIND_TIMER && !notes.any(|it| it.0 == index) {
+            if record.header.kind == KIND_TIMER && !feed_records.any(|it| it.0 == index) {
                 let known = self.shared.subscribers.first_applied.max(index + 1);
                 return verified.ok_or_else(|| self.compacted(known));
             }
@@ -183,7 +189,7 @@ impl FeedReader {
 
     pub(super) fn first_available(&mut self, from: Index) -> Index {
         let mut first = from.max(self.first_in_log());
-        while let Err(NotesError::Gap { next }) = self.notes(first, first) {
+        while let Err(FeedReadError::Gap { next }) = self.feed_records(first, first) {
             first = next;
         }
         first

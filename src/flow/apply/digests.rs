@@ -58,7 +58,7 @@ impl DigestTrigger {
             due_us: 0,
             idle_us: before_quiescence_us.min(micros(config.election_timeout) / 2),
             has_state: true,
-            outputs_after: start.notes_after,
+            outputs_after: start.feed_records_after,
             network,
         }
     }

@@ -3,7 +3,7 @@
 //! changes, views and callers of `try_read_guard` answers each command at once, and runs none of
 //! this code.
 
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 
 use crate::request::table::Table;
 use crate::request::table::run::Replies;
@@ -85,7 +85,7 @@ impl Lend for HoldingBatch<'_, '_> {
         self.batch.first_timer_set();
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.batch.note(note);
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.batch.add_feed_record(feed_record);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use storage::Dir;
 
 use crate::error::{Fault, ShutdownError};
-use crate::flow::apply::notes;
+use crate::flow::apply::feed_records;
 use crate::flow::apply::state::State;
 use crate::flow::links::context::{Context, StartState};
 use crate::flow::links::handoff::Job;
@@ -60,7 +60,7 @@ impl OnDisk {
         let stop_limit = ShutdownError::limit(context.config.group.proposal_timeout);
         let changes = start.saves_changes.then(|| {
             start.timers.begin_changes();
-            let has_stored = start.notes_after < start.meta.index;
+            let has_stored = start.feed_records_after < start.meta.index;
             SavedChanges {
                 last: start.meta.index,
                 // Otherwise the changes of many short runs would pile up.
@@ -69,7 +69,7 @@ impl OnDisk {
             }
         });
         Box::new(Self {
-            checkpointed: start.notes_after,
+            checkpointed: start.feed_records_after,
             flush: None,
             is_copied: false,
             checkpoint_us: 0,
@@ -147,8 +147,9 @@ impl OnDisk {
         self.replay_us += took_us;
     }
 
-    /// Ends the transaction of the entries that were just applied, whose notes are not written yet.
-    /// Returns the time at which the call of the machine began, if the state saves changes.
+    /// Ends the transaction of the entries that were just applied, whose feed records are not
+    /// written yet. Returns the time at which the call of the machine began, if the state saves
+    /// changes.
     pub(super) fn save_changes(
         &mut self,
         shared: &Shared,
@@ -165,9 +166,9 @@ impl OnDisk {
             effective_version: shared.apply.versions.effective(),
         };
         let effects = state.effects_mut();
-        let mut notes = effects.feed.unwritten_notes();
-        notes.split_through(span.after);
-        span.encode(&mut effects.timers, notes, &mut changes.buffer);
+        let mut feed_records = effects.feed.unwritten_feed_records();
+        feed_records.split_through(span.after);
+        span.encode(&mut effects.timers, feed_records, &mut changes.buffer);
         changes.bytes += changes.buffer.len();
         let begin_us = shared.clock.now_us();
         state.call("save_changes", |machine| {
@@ -176,13 +177,16 @@ impl OnDisk {
         Ok(Some(begin_us))
     }
 
-    /// Lets the state store a checkpoint. The notes of its entries have to be durable.
+    /// Lets the state store a checkpoint. The feed records of its entries have to be durable.
     pub(super) fn save_checkpoint(
         &mut self,
         shared: &Shared,
         state: &mut State,
     ) -> Result<Option<Arc<SharedFlush>>, Fault> {
-        debug_assert!(!state.effects().feed.has_notes(), "notes are unwritten");
+        debug_assert!(
+            !state.effects().feed.has_feed_records(),
+            "notes are unwritten"
+        );
         self.finish_flush(shared)?;
         let (index, version) = (state.applied(), shared.apply.versions.effective());
         let begin_us = shared.clock.now_us();
@@ -208,15 +212,15 @@ impl OnDisk {
         state: &mut State,
     ) -> Result<(), Fault> {
         let begin_us = shared.clock.now_us();
-        if notes::save(shared, state, true).is_ok()
+        if feed_records::save(shared, state, true).is_ok()
             && let Some(flush) = self.save_checkpoint(shared, state)?
         {
             shared.handoff.send(Job::Flush(flush));
         }
         shared.call_ended(MachineCall::Snapshot, state.applied(), begin_us);
-        // With the flush of the notes.
+        // With the flush of the feed records.
         self.checkpoint_us = shared.clock.now_us().saturating_sub(begin_us);
-        self.begin_interval(); // Also if the notes have failed.
+        self.begin_interval(); // Also if the feed records have failed.
         Ok(())
     }
 
@@ -234,7 +238,7 @@ impl OnDisk {
         // A state machine may rely on its last checkpoint while it writes a snapshot.
         let is_copying = self.is_copied && shared.handoff.is_taking();
         let is_wanted = self.checkpointed < state.applied() && can_capture && !is_copying;
-        if is_wanted && notes::save(shared, state, true).is_ok() {
+        if is_wanted && feed_records::save(shared, state, true).is_ok() {
             self.save_checkpoint(shared, state)?;
         }
         self.finish_flush(shared)

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringbuf::ManySender;
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 use storage::record::Header;
 use storage::{Dir, Settings, SettingsFile};
 
@@ -332,8 +332,10 @@ impl Lend for CommandList<'_> {
         Some((&mut self.effects.timers, self.header.time_us))
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.effects.feed.note(self.header.index, note);
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.effects
+            .feed
+            .add_feed_record(self.header.index, feed_record);
     }
 
     fn first_timer_set(&mut self) {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use storage::{Dir, SnapshotMeta};
 
 use crate::error::Fault;
+use crate::flow::apply::feed_records::{self, FeedRecordWriter};
 use crate::flow::apply::interim::InterimSchedule;
-use crate::flow::apply::notes::{self, Notes};
 use crate::flow::apply::on_disk::OnDisk;
 use crate::flow::apply::snapshot_trigger::SnapshotTrigger;
 use crate::flow::apply::state::State;
@@ -38,9 +38,13 @@ pub(super) struct Snapshotter {
     interim: Option<Box<InterimSchedule>>,
 }
 
-/// Whether the term, the members and the notes for a snapshot of the applied state are available. A
-/// node that joins learns the members from the entry that adds the node.
-pub(super) fn can_capture(life_cycle: &PublishedLifeCycle, state: &State, notes: &Notes) -> bool {
+/// Whether the term, the members and the feed records for a snapshot of the applied state are
+/// available. A node that joins learns the members from the entry that adds the node.
+pub(super) fn can_capture(
+    life_cycle: &PublishedLifeCycle,
+    state: &State,
+    feed_records: &FeedRecordWriter,
+) -> bool {
     let (flags, applied) = (life_cycle.flags(), state.applied());
     let is_early = applied > 0 && flags.is_tentative;
     let is_own_list = state.membership().index == 0 && (is_early || flags.has_later_members);
@@ -48,7 +52,7 @@ pub(super) fn can_capture(life_cycle: &PublishedLifeCycle, state: &State, notes:
         && !state.membership().members().is_empty()
         && !is_own_list
         && applied == state.contained()
-        && !notes.are_refused()
+        && !feed_records.are_refused()
 }
 
 impl Snapshotter {
@@ -117,11 +121,16 @@ impl Snapshotter {
         }
     }
 
-    pub(super) fn deadline_us(&self, shared: &Shared, state: &State, notes: &Notes) -> u64 {
+    pub(super) fn deadline_us(
+        &self,
+        shared: &Shared,
+        state: &State,
+        feed_records: &FeedRecordWriter,
+    ) -> u64 {
         // Without the machine, term or members no snapshot can be taken, however overdue.
         if shared.handoff.is_busy()
             || !state.has_machine()
-            || !can_capture(&shared.life_cycle, state, notes)
+            || !can_capture(&shared.life_cycle, state, feed_records)
         {
             u64::MAX
         } else {
@@ -140,7 +149,7 @@ impl Snapshotter {
         &mut self,
         shared: &Shared,
         state: &mut State,
-        notes: &Notes,
+        feed_records: &FeedRecordWriter,
         now_us: u64,
     ) -> Result<usize, Fault> {
         let (handoff, mut work) = (&shared.handoff, 0);
@@ -149,10 +158,10 @@ impl Snapshotter {
             work += 1;
             if shared.requests.table.is_open(call.caller) {
                 shared.requests.table.clear_deadline(call.caller);
-                self.answer(shared, state, notes, call, now_us)?;
+                self.answer(shared, state, feed_records, call, now_us)?;
             }
         }
-        if !can_capture(&shared.life_cycle, state, notes) {
+        if !can_capture(&shared.life_cycle, state, feed_records) {
             return Ok(work);
         }
         let is_due = self.trigger.is_due(state.applied(), now_us) && !handoff.is_busy();
@@ -202,15 +211,15 @@ impl Snapshotter {
         &mut self,
         shared: &Shared,
         state: &mut State,
-        notes: &Notes,
+        feed_records: &FeedRecordWriter,
         call: Call,
         now_us: u64,
     ) -> Result<(), Fault> {
         let may_lack_state = call.needs_state && self.is_durable();
         let outcome = if shared.handoff.is_taking() {
             Err(Failure::SnapshotRunning)
-        } else if !can_capture(&shared.life_cycle, state, notes) {
-            let why = if notes.are_refused() {
+        } else if !can_capture(&shared.life_cycle, state, feed_records) {
+            let why = if feed_records.are_refused() {
                 "the disk refuses the notes of the feed: make room, and try again".to_owned()
             } else if state.membership().members().is_empty() {
                 "no leader has added this node to the group yet: try again".to_owned()
@@ -248,7 +257,7 @@ impl Snapshotter {
         let (is_durable, index) = (self.is_durable(), state.applied());
         let is_needed = call.is_some_and(|call| call.needs_state) || shared.handoff.wants_state();
         let (mut caller, begin_us) = (call.map(|call| call.caller), shared.clock.now_us());
-        if let Err(error) = notes::save(shared, state, is_durable) {
+        if let Err(error) = feed_records::save(shared, state, is_durable) {
             self.trigger.captured(index, now_us);
             give_up(shared, Work::Take, index, caller, io::Error::other(error));
             return Ok(());
@@ -310,7 +319,7 @@ impl Snapshotter {
             meta,
             purpose,
             flush,
-            notes: effects.feed.take_flush(),
+            feed_records: effects.feed.take_flush(),
             state: captured.map(|captured| (preamble(), captured)),
             keeps_log,
             trial,

@@ -313,8 +313,8 @@ impl State {
         Ok(())
     }
 
-    /// Covers the applied entries with blocks of notes.
-    pub(super) fn write_notes(&mut self) -> Result<(), StorageError> {
+    /// Covers the applied entries with blocks of feed records.
+    pub(super) fn write_feed_records(&mut self) -> Result<(), StorageError> {
         let stamp_of = |index| {
             // A state that is ahead of the log has entries without a known stamp.
             if index == self.applied && self.stamp.term > 0 {

@@ -87,10 +87,11 @@ pub(crate) struct StartState {
     /// `None` if the log reaches the state.
     pub(crate) gap: Option<Arc<Gap>>,
     pub(crate) timers: Timers,
-    /// Continues the notes after the state.
+    /// Continues the feed records after the state.
     pub(crate) feed: FeedWriter,
-    /// The files have the notes up to here. Those of stored changes are in `feed`, unwritten.
-    pub(crate) notes_after: Index,
+    /// The files have the feed records up to here. Those of stored changes are in `feed`,
+    /// unwritten.
+    pub(crate) feed_records_after: Index,
     /// The machine implements `DurableState::save_changes`.
     pub(crate) saves_changes: bool,
     /// The machine implements `publish_view`, and has published this state.

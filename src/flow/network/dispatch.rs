@@ -52,8 +52,8 @@ impl Network {
             } => {
                 self.with_admission(|it, tools| it.on_host_refusal(tools, peer, by_peer, refusal));
             }
-            LinkEvent::Foreign { from, note } => {
-                self.with_admission(|it, tools| it.on_note(tools, from, note));
+            LinkEvent::Foreign { from, introduction } => {
+                self.with_admission(|it, tools| it.on_introduction(tools, from, introduction));
             }
             LinkEvent::Namesake { peer, refusal } => self.admission.report_non_peer(peer, refusal),
             LinkEvent::Misdial { peer, refusal } => self.admission.on_misdial(peer, refusal),

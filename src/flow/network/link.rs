@@ -51,7 +51,7 @@ pub(crate) enum LinkEvent<'a> {
     /// A node of another cluster has shown its member status.
     Foreign {
         from: StatusSender,
-        note: &'a [u8],
+        introduction: &'a [u8],
     },
     /// The peer's host is connected, and has not shown for `silent_us` that it runs its groups.
     Silent {

@@ -170,14 +170,14 @@ impl Multiplexer {
     /// A node was refused because it dialed this node in place of another.
     pub(crate) fn misdial(peer: NodeId, refusal: net::Refusal, groups: &mut impl OpenGroups) {
         for group in groups.ids() {
-            note(groups, group, LinkEvent::Misdial { peer, refusal });
+            deliver_if_relevant(groups, group, LinkEvent::Misdial { peer, refusal });
         }
     }
 
     /// A node of another cluster was refused.
-    pub(crate) fn foreign(from: StatusSender, note: &[u8], groups: &mut impl OpenGroups) {
+    pub(crate) fn foreign(from: StatusSender, introduction: &[u8], groups: &mut impl OpenGroups) {
         for group in groups.ids() {
-            deliver(groups, group, LinkEvent::Foreign { from, note });
+            deliver(groups, group, LinkEvent::Foreign { from, introduction });
         }
     }
 
@@ -193,7 +193,7 @@ impl Multiplexer {
                     announcement
                         .into_iter()
                         .for_each(|row| self.presence.open(row));
-                    note(groups, group, LinkEvent::Connected { peer });
+                    deliver_if_relevant(groups, group, LinkEvent::Connected { peer });
                 }
                 self.presence.connected(peer);
                 self.heartbeats.connected(peer);
@@ -203,7 +203,7 @@ impl Multiplexer {
                 tracing::debug!(node, peer = peer.0, "peer disconnected: {reason}");
                 self.presence.disconnected(peer);
                 for group in groups.ids() {
-                    note(groups, group, LinkEvent::Disconnected { peer });
+                    deliver_if_relevant(groups, group, LinkEvent::Disconnected { peer });
                 }
                 self.heartbeats.disconnected(peer);
                 self.publish_lags(groups);
@@ -217,7 +217,7 @@ impl Multiplexer {
                 refusal,
             } if self.presence.is_connected(peer) => {
                 for group in groups.ids() {
-                    note(groups, group, LinkEvent::Namesake { peer, refusal });
+                    deliver_if_relevant(groups, group, LinkEvent::Namesake { peer, refusal });
                 }
             }
             Event::Refused {
@@ -497,7 +497,7 @@ impl Multiplexer {
 
 /// Like [`deliver`], for an event that concerns few of a host's groups: only a group that has work
 /// afterwards gets a turn.
-fn note(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
+fn deliver_if_relevant(groups: &mut impl OpenGroups, group: u32, event: LinkEvent<'_>) {
     let has_work = groups.with(group, |network| {
         network.on(event);
         network.has_work()

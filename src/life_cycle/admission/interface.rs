@@ -82,9 +82,9 @@ pub(crate) trait StatusLink {
     /// Sends the group's member status. A status is sent only once on a connection, so it waits
     /// instead of being dropped if the lane is full.
     fn send_member_status(&mut self, to: NodeId, group: u32, head: &[u8]);
-    /// Sets the cluster id of a host that has only this group, and the note that the host shows to
-    /// nodes of other clusters. A link within one cluster does nothing.
-    fn introduce(&mut self, _cluster: u64, _note: Vec<u8>) {}
+    /// Sets the cluster id of a host that has only this group, and the introduction that the host
+    /// shows to nodes of other clusters. A link within one cluster does nothing.
+    fn introduce(&mut self, _cluster: u64, _introduction: Vec<u8>) {}
     /// Reports that the process which is connected as this peer is refused. That process must not
     /// keep out an earlier process with the same node id, which may have the right directory. A
     /// link with one process for each id does nothing.

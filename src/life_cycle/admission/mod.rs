@@ -467,14 +467,19 @@ impl Admission {
         self.report_undecided(tools);
     }
 
-    /// A node of another cluster was refused. `note` is that node's member status, in the short
-    /// form that a hello carries.
-    pub(crate) fn on_note(&mut self, tools: &mut Tools<'_>, from: StatusSender, note: &[u8]) {
+    /// A node of another cluster was refused. `introduction` is that node's member status, in the
+    /// short form that a hello carries.
+    pub(crate) fn on_introduction(
+        &mut self,
+        tools: &mut Tools<'_>,
+        from: StatusSender,
+        introduction: &[u8],
+    ) {
         let (ours, theirs) = (self.shared.network.cluster(), from.cluster);
         if ours == theirs {
-            return; // The note predates this node's change of cluster.
+            return; // The introduction predates this node's change of cluster.
         }
-        let status = MemberStatus::decode(note).ok();
+        let status = MemberStatus::decode(introduction).ok();
         if self.has_entries() && status.as_ref().is_none_or(|it| it.has_history) {
             self.report_non_peer(from.id, Refusal::Cluster { ours, theirs });
         }

@@ -6,8 +6,8 @@
 //! another address. So a host with many groups sends no statuses to the other initial members when
 //! it connects.
 //!
-//! A node of another cluster gets a *note*: a short form of the member status, in the hello of a
-//! connection.
+//! A node of another cluster gets an *introduction*: a short form of the member status, in the
+//! hello of a connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,10 +52,10 @@ pub(super) struct Contact {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ContactState {
     /// The peer has not shown whether it has a history. It is still starting, or it belongs to
-    /// another cluster and has sent no note.
+    /// another cluster and has sent no introduction.
     #[default]
     Undecided,
-    /// The peer belongs to another cluster, and has sent a note.
+    /// The peer belongs to another cluster, and has sent an introduction.
     Foreign,
     /// The peer has announced the group on its connection, and one of the two nodes refuses the
     /// other.
@@ -288,13 +288,16 @@ impl StatusExchange {
             contact.is_untold |= told != Some(now) || has_changed && is_refused;
             contact.is_untold &= listens || is_refused;
         }
-        let needs_note = has_changed && self.has_own_host;
-        if !needs_note && !self.contacts.iter().any(|it| it.is_untold) {
+        let needs_introduction = has_changed && self.has_own_host;
+        if !needs_introduction && !self.contacts.iter().any(|it| it.is_untold) {
             return;
         }
         let mut member_status = self.current(has_joined, peers);
-        if needs_note {
-            link.introduce(self.shared.network.cluster(), member_status.encode_note());
+        if needs_introduction {
+            link.introduce(
+                self.shared.network.cluster(),
+                member_status.encode_introduction(),
+            );
         }
         for contact in self.contacts.iter_mut().filter(|it| it.is_untold) {
             assert!(

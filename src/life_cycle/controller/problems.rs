@@ -19,7 +19,7 @@ const LEADERLESS_TIMEOUTS: u64 = 3;
 /// A problem to report to the operator, by severity.
 enum Problem {
     /// A condition that is normal while nodes are started or restarted in turn.
-    Note(String),
+    Info(String),
     Warning(String),
     Error(String),
 }
@@ -43,15 +43,15 @@ impl LifeCycle {
         let requester = self.requester.as_deref().filter(|_| !facts.is_excluded);
         let unfollowed = || {
             self.unfollowed_list(requester?, facts, group, step)
-                .map(Problem::Note)
+                .map(Problem::Info)
         };
         let (problem, due_us) = if facts.has_leader() {
             (unfollowed(), u64::MAX)
         } else if let Some(text) = incomplete_restore(facts, group) {
-            (Some(Problem::Note(text)), u64::MAX)
+            (Some(Problem::Info(text)), u64::MAX)
         } else if let Some(text) = missing_initial_members(facts) {
             if alarm_us <= now_us {
-                (Some(Problem::Note(text)), u64::MAX)
+                (Some(Problem::Info(text)), u64::MAX)
             } else {
                 (None, alarm_us)
             }
@@ -148,14 +148,14 @@ fn missing_initial_members(facts: &Facts<'_>) -> Option<String> {
 /// Shows the problem in the status, and logs the problem if it is new.
 fn report(facts: &Facts<'_>, problem: Option<Problem>) {
     let text = problem.as_ref().map(|problem| match problem {
-        Problem::Note(text) | Problem::Warning(text) | Problem::Error(text) => text.as_str(),
+        Problem::Info(text) | Problem::Warning(text) | Problem::Error(text) => text.as_str(),
     });
     if !facts.published.set_list_problem(facts.writer, text) {
         return;
     }
     let (node, group) = facts.ids;
     match problem {
-        Some(Problem::Note(text)) => tracing::info!(node, group, "list of members: {text}"),
+        Some(Problem::Info(text)) => tracing::info!(node, group, "list of members: {text}"),
         Some(Problem::Warning(text)) => tracing::warn!(node, group, "list of members: {text}"),
         Some(Problem::Error(text)) => tracing::error!(node, group, "list of members: {text}"),
         None => {}

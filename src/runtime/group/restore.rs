@@ -19,7 +19,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use storage::feed::{FeedStart, Notes};
+use storage::feed::{FeedRecords, FeedStart};
 use storage::{Dir, Log, Membership, Reader, Recovered, SnapshotMeta, StorageError, StoredHold};
 
 use crate::config::Config;
@@ -53,9 +53,9 @@ struct Opened {
     /// The timers as of the entry `resumes`.
     timers: Timers,
     effective_version: u16,
-    /// The notes in the stored changes, which begin after this entry.
-    notes: Vec<u8>,
-    notes_after: Index,
+    /// The feed records in the stored changes, which begin after this entry.
+    feed_records: Vec<u8>,
+    feed_records_after: Index,
     is_durable: bool,
     saves_changes: bool,
 }
@@ -71,7 +71,7 @@ impl Opened {
             self.resumes = (changes.span.last, Some(changes.span.stamp));
             self.effective_version = changes.span.effective_version;
             self.timers.redo(changes.timers);
-            self.notes.extend_from_slice(changes.notes.0);
+            self.feed_records.extend_from_slice(changes.feed_records.0);
         }
         let (own, saved) = (self.last.0, self.resumes.0);
         if own > saved {
@@ -99,8 +99,8 @@ fn open_machine(machine: &mut dyn StateMachine) -> Result<Opened, StartError> {
         resumes,
         effective_version: checkpoint.as_ref().map_or(0, |it| it.effective_version),
         timers: checkpoint.map(|it| it.timers()).unwrap_or_default(),
-        notes: Vec::new(),
-        notes_after: resumes.0,
+        feed_records: Vec::new(),
+        feed_records_after: resumes.0,
         is_durable,
         saves_changes: false,
     };
@@ -211,7 +211,7 @@ pub(crate) fn restore_state<D: Dir>(
         let (meta, timers) = restore(snapshot, machine, |from| from)?;
         return Ok(StartState {
             feed: open_feed(meta.index)?,
-            notes_after: meta.index,
+            feed_records_after: meta.index,
             saves_changes: opened.saves_changes,
             has_views: at_start("publish_view", || machine.publish_first_view())?,
             holds,
@@ -245,11 +245,12 @@ pub(crate) fn restore_state<D: Dir>(
         );
     }
     let known = stamp_in(&log.reader(), own).or(stamp.filter(|_| own <= last));
-    let mut feed = open_feed(opened.notes_after)?;
-    Notes(&opened.notes).for_each(|(index, note)| feed.note(index, note));
+    let mut feed = open_feed(opened.feed_records_after)?;
+    FeedRecords(&opened.feed_records)
+        .for_each(|(index, feed_record)| feed.add_feed_record(index, feed_record));
     Ok(StartState {
         feed,
-        notes_after: opened.notes_after,
+        feed_records_after: opened.feed_records_after,
         saves_changes: opened.saves_changes,
         has_views: at_start("publish_view", || machine.publish_first_view())?,
         holds,

@@ -14,7 +14,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 
 use crate::sim::file::File;
 use crate::sim::machine::model::op_of;
@@ -194,8 +194,8 @@ impl Lend for HostedBatch<'_, '_> {
         self.batch.timers()
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.batch.note(note);
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.batch.add_feed_record(feed_record);
     }
 
     fn first_timer_set(&mut self) {

@@ -10,7 +10,7 @@ use std::io::{self, Read as _};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, MutexGuard};
 
-use storage::feed::Note;
+use storage::feed::FeedRecord;
 use storage::lock::Mutex;
 
 use crate::session::{Answer, Request, Sessions};
@@ -403,8 +403,8 @@ impl Lend for RecordingBatch<'_, '_> {
         self.batch.first_timer_set();
     }
 
-    fn note(&mut self, note: Note<'_>) {
-        self.batch.note(note);
+    fn add_feed_record(&mut self, feed_record: FeedRecord<'_>) {
+        self.batch.add_feed_record(feed_record);
     }
 }
 

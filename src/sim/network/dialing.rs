@@ -1,7 +1,7 @@
 //! Dialing by address, for hosts that [listen](State::listen). Whatever listens at an address
 //! answers: also another node, or one of another cluster. Two hosts may have the same id.
 //!
-//! This follows the `net` crate: the checks of a hello (`hello.rs`), notes between clusters
+//! This follows the `net` crate: the checks of a hello (`hello.rs`), introductions between clusters
 //! (`foreign.rs`), one connection for each peer id, which a new one replaces, and peers that have
 //! only introduced themselves (`lifecycle.rs`). A handshake happens at once, and each side learns
 //! its result after a delay.
@@ -28,7 +28,7 @@ pub(crate) enum Rejection {
     Foreign {
         cluster: u64,
         was_dialed: bool,
-        note: Vec<u8>,
+        introduction: Vec<u8>,
     },
     Misdial(Refusal),
 }
@@ -65,7 +65,7 @@ struct Endpoint {
     address: String,
     nonce: u64,
     cluster: u64,
-    note: Vec<u8>,
+    introduction: Vec<u8>,
     peers: BTreeMap<NodeId, Peer>,
     /// Each with its time of arrival, and the id of the peer.
     rejections: VecDeque<(u64, NodeId, Rejection)>,
@@ -75,7 +75,8 @@ struct Endpoint {
 pub(super) struct Dialing {
     /// By host.
     endpoints: BTreeMap<usize, Endpoint>,
-    /// The hosts of different clusters that have shown each other their notes, the dialer first.
+    /// The hosts of different clusters that have shown each other their introductions, the dialer
+    /// first.
     introduced: BTreeSet<(usize, usize)>,
 }
 
@@ -91,7 +92,7 @@ impl State {
             address: address.to_owned(),
             nonce: self.seq,
             cluster,
-            note: Vec::new(),
+            introduction: Vec::new(),
             peers: BTreeMap::new(),
             rejections: VecDeque::new(),
         };
@@ -124,11 +125,11 @@ impl State {
         true
     }
 
-    pub(crate) fn introduce(&mut self, host: usize, cluster: u64, note: Vec<u8>) {
+    pub(crate) fn introduce(&mut self, host: usize, cluster: u64, introduction: Vec<u8>) {
         let Some(endpoint) = self.dialing.endpoints.get_mut(&host) else {
             return;
         };
-        endpoint.note = note;
+        endpoint.introduction = introduction;
         if std::mem::replace(&mut endpoint.cluster, cluster) != cluster {
             self.counts.add("path: node changed its cluster");
             (0..self.hosts).for_each(|other| self.disconnect(host, other));
@@ -176,8 +177,8 @@ impl State {
         introduced.contains(&(a, b)) || introduced.contains(&(b, a)) || self.connection(a, b).up
     }
 
-    /// Only connections and later notes count for [`have_met`](Self::have_met).
-    pub(crate) fn forget_notes(&mut self) {
+    /// Only connections and later introductions count for [`have_met`](Self::have_met).
+    pub(crate) fn forget_introductions(&mut self) {
         self.dialing.introduced.clear();
     }
 }
@@ -264,14 +265,14 @@ impl State {
             rejections.push((to, own.id, refused(false)));
         }
         let is_meant = target == other.id && own.id != other.id;
-        if own.cluster != other.cluster && is_meant && !own.note.is_empty() {
+        if own.cluster != other.cluster && is_meant && !own.introduction.is_empty() {
             let foreign = |of: &Endpoint, was_dialed| Rejection::Foreign {
                 cluster: of.cluster,
                 was_dialed,
-                note: of.note.clone(),
+                introduction: of.introduction.clone(),
             };
             rejections.push((to, own.id, foreign(own, false)));
-            if !other.note.is_empty() && !is_search {
+            if !other.introduction.is_empty() && !is_search {
                 rejections.push((host, target, foreign(other, true)));
                 self.dialing.introduced.insert((host, to));
             }

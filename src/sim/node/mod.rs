@@ -377,8 +377,8 @@ pub(crate) struct SimNode {
     pub(crate) damaged: Option<Damage>,
     /// The disk was damaged at some time: a corrupt place may be found much later.
     pub(crate) was_damaged: bool,
-    /// A fault may have cost it notes of its feed.
-    pub(crate) may_lack_notes: bool,
+    /// A fault may have cost it feed records.
+    pub(crate) may_lack_feed_records: bool,
     /// The directory with which it has rejoined last.
     pub(crate) rejoined_with: Option<Incarnation>,
     /// A single node's disk before it was damaged.

@@ -471,7 +471,7 @@ impl Site<'_> {
         let started_us = starts.map(|server| server.start_us).max();
         self.run_for(started_us.map_or(0, |it| it.saturating_sub(self.now_us)))?;
         let until_us = self.now_us + SETTLES_US;
-        self.network.state().forget_notes();
+        self.network.state().forget_introductions();
         let mut rivals = Vec::new();
         loop {
             let begin_us = self.now_us;

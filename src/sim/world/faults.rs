@@ -545,7 +545,7 @@ impl World<'_> {
         }
         self.nodes[at].damaged = Some(Damage::Corrupt);
         self.nodes[at].was_damaged = true;
-        self.nodes[at].may_lack_notes |= name.starts_with("feed/");
+        self.nodes[at].may_lack_feed_records |= name.starts_with("feed/");
         Ok(true)
     }
 

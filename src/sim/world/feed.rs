@@ -114,12 +114,13 @@ impl World<'_> {
                     .max(process.shared.watermarks.restore.get() + 1);
                 let lacks_log = next < in_log + u64::from(subscriber.has_items);
                 *subscriber = MovingSubscriber::at(first);
-                // No fault costs a process the notes of the entries that it has applied itself.
-                let lacks_notes =
-                    node.may_lack_notes && next <= process.shared.subscribers.first_applied;
-                // A state without checkpoints does not apply the entries again whose notes a crash
-                // has lost.
-                lacks_log || lacks_notes || has_no_power || group.workload.own_disk
+                // No fault costs a process the feed records of the entries that it has applied
+                // itself.
+                let lacks_feed_records =
+                    node.may_lack_feed_records && next <= process.shared.subscribers.first_applied;
+                // A state without checkpoints does not apply the entries again whose feed records a
+                // crash has lost.
+                lacks_log || lacks_feed_records || has_no_power || group.workload.own_disk
             }
             SubscribeError::Future { .. } => next > process.reader.written(),
             SubscribeError::Damaged { .. } => is_damaged || node.reads_fail || has_no_power,
@@ -148,6 +149,7 @@ impl World<'_> {
         // The disk of the checkpoints outlives that of the log.
         let has_checkpoints = self.groups[at.group].workload.has_checkpoints;
         let loses_log = node.armed.power || node.config.group.rejoin_with_empty_dir;
-        node.may_lack_notes |= node.armed.error || node.armed.full || has_checkpoints && loses_log;
+        node.may_lack_feed_records |=
+            node.armed.error || node.armed.full || has_checkpoints && loses_log;
     }
 }

@@ -712,7 +712,7 @@ impl SimNode {
             reads_fail: false,
             damaged: None,
             was_damaged: false,
-            may_lack_notes: false,
+            may_lack_feed_records: false,
             rejoined_with: None,
             backup: None,
             retired: false,

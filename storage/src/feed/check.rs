@@ -1,35 +1,35 @@
-//! Finds lost notes, for the scrub and for `log verify`: gaps after the beginning of the oldest
-//! file that no mark of a peer's snapshot explains.
+//! Finds lost feed records, for the scrub and for `log verify`: gaps after the beginning of the
+//! oldest file that no mark of a peer's snapshot explains.
 
 use std::sync::Arc;
 
 use crate::error::StorageError;
 use crate::feed::folder::{
-    BEGIN, Cursor, FOLDER, FeedFiles, Folder, FolderOn, NOTES, OUTPUTS, indexes, name,
+    BEGIN, Cursor, FOLDER, FeedFiles, Folder, FolderOn, OUTPUTS, RECORDS_EXTENSION, indexes, name,
 };
-use crate::feed::read::NotesError;
+use crate::feed::read::FeedReadError;
 use crate::medium::{Dir, is_medium_error};
 
-/// A pass over the notes.
+/// A pass over the feed records.
 #[derive(Debug)]
-pub struct NotesCheck {
+pub struct FeedCheck {
     cursor: Cursor,
     /// The entries that are left to check: `next .. end`.
     next: u64,
     end: u64,
 }
 
-/// The result of [`NotesCheck::step`].
+/// The result of [`FeedCheck::step`].
 #[derive(Debug, Default)]
 pub struct CheckStep {
-    /// The length of the notes that were read.
+    /// The length of the feed records that were read.
     pub bytes: u64,
-    /// Describes the notes that are lost.
+    /// Describes the feed records that are lost.
     pub lost: Option<String>,
 }
 
-impl NotesCheck {
-    /// Begins a pass over the notes that are written by now. `None` without files.
+impl FeedCheck {
+    /// Begins a pass over the feed records that are written by now. `None` without files.
     pub fn begin(files: &FeedFiles) -> Option<Self> {
         Some(Self {
             cursor: Cursor::default(),
@@ -55,7 +55,7 @@ impl NotesCheck {
         while !self.is_finished() {
             let (file, end) = file_of(files, self.next);
             if file != self.cursor.file
-                && let Ok(file) = folder.open(&name(file, NOTES))
+                && let Ok(file) = folder.open(&name(file, RECORDS_EXTENSION))
             {
                 file.evict();
             }
@@ -65,19 +65,19 @@ impl NotesCheck {
                     step.bytes = batch.bytes.len() as u64;
                     break;
                 }
-                Err(NotesError::Gap { next }) => next,
-                Err(NotesError::Io(StorageError::Io { source, .. }))
+                Err(FeedReadError::Gap { next }) => next,
+                Err(FeedReadError::Io(StorageError::Io { source, .. }))
                     if is_medium_error(&source) =>
                 {
                     end
                 }
-                Err(NotesError::Io(error)) => return Err(error),
+                Err(FeedReadError::Io(error)) => return Err(error),
             };
             gap.end = self.next;
         }
         let explains = |mark| gap.start < mark && mark <= gap.end;
         if !gap.is_empty() && !indexes(&folder.list()?, BEGIN).any(explains) {
-            let path = folder.path(&name(file_of(files, gap.start).0, NOTES));
+            let path = folder.path(&name(file_of(files, gap.start).0, RECORDS_EXTENSION));
             let (path, first, last) = (path.display(), gap.start, gap.end - 1);
             step.lost = Some(format!(
                 "{path}: the notes of entries {first} to {last} are damaged or missing"
@@ -96,9 +96,10 @@ fn file_of(files: &FeedFiles, index: u64) -> (u64, u64) {
     (begun.last().copied().unwrap_or(index), end)
 }
 
-/// Describes the loss if a group with outputs has no file of notes among these `names`.
+/// Describes the loss if a group with outputs has no file of feed records among these `names`.
 pub(super) fn lost_folder(folder: &dyn Folder, names: &[String]) -> Option<String> {
-    let is_lost = indexes(names, NOTES).next().is_none() && folder.open(OUTPUTS).is_ok();
+    let is_lost =
+        indexes(names, RECORDS_EXTENSION).next().is_none() && folder.open(OUTPUTS).is_ok();
     is_lost.then(|| {
         let path = folder.path(FOLDER);
         format!(
@@ -108,9 +109,9 @@ pub(super) fn lost_folder(folder: &dyn Folder, names: &[String]) -> Option<Strin
     })
 }
 
-/// Describes the lost notes of the entries from `log_first` up to the newest snapshot. A start
-/// writes the later ones again.
-pub(crate) fn lost_notes(
+/// Describes the lost feed records of the entries from `log_first` up to the newest snapshot. A
+/// start writes the later ones again.
+pub(crate) fn lost_feed_records(
     dir: impl Dir,
     log_first: u64,
     snapshot: u64,
@@ -118,10 +119,11 @@ pub(crate) fn lost_notes(
     let folder = Arc::new(FolderOn { dir, sync: false });
     let names = folder.list()?;
     let mut lost = Vec::from_iter(lost_folder(&*folder, &names));
-    let mut files = Vec::from_iter(indexes(&names, NOTES).filter(|file| *file <= snapshot));
+    let mut files =
+        Vec::from_iter(indexes(&names, RECORDS_EXTENSION).filter(|file| *file <= snapshot));
     files.sort_unstable();
     let files = FeedFiles::new(folder, files, snapshot.saturating_add(1));
-    if let Some(mut check) = NotesCheck::begin(&files) {
+    if let Some(mut check) = FeedCheck::begin(&files) {
         while !check.is_finished() {
             lost.extend(check.step(&files, log_first)?.lost);
         }

@@ -1,4 +1,4 @@
-//! The list of the feed's note files, shared by the writer and the readers, and access to the
+//! The list of the files of feed records, shared by the writer and the readers, and access to the
 //! folder on any medium.
 
 use std::fmt;
@@ -14,12 +14,13 @@ use crate::medium::disk::Disk;
 use crate::medium::{Dir, File};
 
 pub(super) const FOLDER: &str = "feed";
-/// The extension of a file of notes.
-pub(super) const NOTES: &str = ".notes";
+/// The extension of a file of feed records.
+pub(super) const RECORDS_EXTENSION: &str = ".notes";
 /// The extension of an empty file which says that another directory has applied the entries before
 /// its index.
 pub(super) const BEGIN: &str = ".begin";
-/// An empty file beside the folder: the group has had an output, so the folder has a file of notes.
+/// An empty file beside the folder: the group has had an output, so the folder has a file of feed
+/// records.
 pub(super) const OUTPUTS: &str = "outputs";
 
 pub(super) fn name(first: u64, extension: &str) -> String {
@@ -34,7 +35,7 @@ pub(super) fn indexes(names: &[String], extension: &str) -> impl Iterator<Item =
     })
 }
 
-/// The notes of a group, for any thread. The notes stay readable after the
+/// The feed records of a group, for any thread. The feed records stay readable after the
 /// [`FeedWriter`](super::FeedWriter) is dropped.
 pub struct FeedFiles {
     /// The writer takes this lock only to open a file, and not for each block.
@@ -117,7 +118,7 @@ impl FeedFiles {
     pub(super) fn flush(&self, files: &[u64]) -> Result<(), StorageError> {
         let folder = self.folder();
         for file in files {
-            let flushed = folder.flush_file(&name(*file, NOTES));
+            let flushed = folder.flush_file(&name(*file, RECORDS_EXTENSION));
             if self.oldest() <= Some(*file) {
                 flushed?;
             }
@@ -138,7 +139,7 @@ impl FeedFiles {
         let begun = written.files.partition_point(|file| *file <= first);
         let ended: Vec<u64> = written.files.drain(..begun.saturating_sub(1)).collect();
         drop(state);
-        let remove = |file| self.folder().remove(&name(file, NOTES));
+        let remove = |file| self.folder().remove(&name(file, RECORDS_EXTENSION));
         ended.into_iter().try_for_each(remove)
     }
 }
@@ -146,8 +147,8 @@ impl FeedFiles {
 /// A [`Dir`] as a trait object: the apply stage and the subscribers do not know their medium.
 pub(super) trait Folder: Send + Sync {
     fn path(&self, name: &str) -> PathBuf;
-    fn create(&self, name: &str) -> Result<Box<dyn NoteFile>, StorageError>;
-    fn open(&self, name: &str) -> io::Result<Box<dyn NoteFile>>;
+    fn create(&self, name: &str) -> Result<Box<dyn FeedRecordFile>, StorageError>;
+    fn open(&self, name: &str) -> io::Result<Box<dyn FeedRecordFile>>;
     fn remove(&self, name: &str) -> Result<(), StorageError>;
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError>;
     fn list(&self) -> Result<Vec<String>, StorageError>;
@@ -171,7 +172,7 @@ impl<D: Dir> Folder for FolderOn<D> {
         self.dir.path(name)
     }
 
-    fn create(&self, name: &str) -> Result<Box<dyn NoteFile>, StorageError> {
+    fn create(&self, name: &str) -> Result<Box<dyn FeedRecordFile>, StorageError> {
         // Otherwise this would create a directory again that was removed under the node.
         let folder = self
             .dir
@@ -181,7 +182,7 @@ impl<D: Dir> Folder for FolderOn<D> {
         Ok(Box::new(file.doing("create", &self.path(name))?))
     }
 
-    fn open(&self, name: &str) -> io::Result<Box<dyn NoteFile>> {
+    fn open(&self, name: &str) -> io::Result<Box<dyn FeedRecordFile>> {
         Ok(Box::new(self.dir.open(name)?))
     }
 
@@ -232,14 +233,14 @@ impl<D: Dir> Folder for FolderOn<D> {
 }
 
 /// A [`File`] as a trait object.
-pub(super) trait NoteFile: Send {
+pub(super) trait FeedRecordFile: Send {
     fn size(&self) -> io::Result<u64>;
     fn evict(&self);
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
     fn write(&self, offset: u64, parts: [&[u8]; 2]) -> Result<(), StorageError>;
 }
 
-impl<F: File> NoteFile for F {
+impl<F: File> FeedRecordFile for F {
     fn evict(&self) {
         self.drop_cache();
     }

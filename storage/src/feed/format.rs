@@ -1,10 +1,10 @@
-//! The encoding of the feed's blocks and notes.
+//! The encoding of feed records, and of their blocks.
 //!
 //! ```text
 //!  block:  0       4        8       16     24      32       40                44
-//!          ├ magic ┼ crc32c ┼ first ┼ last ┼ stamp ┼ length ┼ crc32c of notes ┼─ notes ─┤
+//!          ├ magic ┼ crc32c ┼ first ┼ last ┼ stamp ┼ length ┼ crc32c of body ─┼─ body: feed records ─┤
 //!
-//!  note:   0       8      9        13
+//!  record: 0       8      9        13
 //!          ├ index ┼ kind ┼ length ┼─ payload ─┤
 //! ```
 //!
@@ -14,7 +14,7 @@
 use crate::record::{u32_at, u64_at};
 
 pub(super) const HEADER_BYTES: usize = 44;
-const NOTE_HEADER_BYTES: usize = 13;
+const RECORD_HEADER_BYTES: usize = 13;
 /// The magic number of a block. Its last byte is the format version.
 const MAGIC: [u8; 4] = *b"rrf\x01";
 
@@ -26,7 +26,7 @@ const OUTPUT: u8 = 5;
 
 /// A fact about an applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Note<'a> {
+pub enum FeedRecord<'a> {
     /// The state machine did not get the entry. Overrides `Fired`.
     Skipped,
     /// The entry has fired a timer that was due at this log time.
@@ -39,7 +39,7 @@ pub enum Note<'a> {
     Output(&'a [u8]),
 }
 
-impl<'a> Note<'a> {
+impl<'a> FeedRecord<'a> {
     /// The bytes of an output of either kind.
     pub fn output(self) -> Option<&'a [u8]> {
         match self {
@@ -48,7 +48,7 @@ impl<'a> Note<'a> {
         }
     }
 
-    /// Appends the note to `out`.
+    /// Appends the feed record to `out`.
     ///
     /// # Panics
     /// If an output has 4 GiB or more.
@@ -70,50 +70,51 @@ impl<'a> Note<'a> {
     }
 }
 
-/// Decodes notes, each with the index of its entry. Ends before bytes that are not a note.
+/// Decodes feed records, each with the index of its entry. Ends before bytes that are not a feed
+/// record.
 #[derive(Clone, Debug)]
-pub struct Notes<'a>(pub &'a [u8]);
+pub struct FeedRecords<'a>(pub &'a [u8]);
 
-impl Notes<'_> {
-    /// Splits off the notes of the entries up to `last`.
+impl FeedRecords<'_> {
+    /// Splits off the feed records of the entries up to `last`.
     #[inline]
     pub fn split_through(&mut self, last: u64) -> Self {
         let (all, mut ahead) = (self.0, self.clone());
         while ahead.next().is_some_and(|(index, _)| index <= last) {
             self.0 = ahead.0;
         }
-        Notes(&all[..all.len() - self.0.len()])
+        FeedRecords(&all[..all.len() - self.0.len()])
     }
 }
 
-impl<'a> Iterator for Notes<'a> {
-    type Item = (u64, Note<'a>);
+impl<'a> Iterator for FeedRecords<'a> {
+    type Item = (u64, FeedRecord<'a>);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let (header, rest) = self.0.split_at_checked(NOTE_HEADER_BYTES)?;
+        let (header, rest) = self.0.split_at_checked(RECORD_HEADER_BYTES)?;
         let (payload, rest) = rest.split_at_checked(u32_at(header, 9) as usize)?;
-        let note = match (header[8], payload.len()) {
-            (SKIPPED, 0) => Note::Skipped,
-            (FIRED, 8) => Note::Fired(u64_at(payload, 0)),
-            (SESSION_ENDED, 8) => Note::SessionEnded(u64_at(payload, 0)),
-            (SESSION_OUTPUT, _) => Note::SessionOutput(payload),
-            (OUTPUT, _) => Note::Output(payload),
+        let feed_record = match (header[8], payload.len()) {
+            (SKIPPED, 0) => FeedRecord::Skipped,
+            (FIRED, 8) => FeedRecord::Fired(u64_at(payload, 0)),
+            (SESSION_ENDED, 8) => FeedRecord::SessionEnded(u64_at(payload, 0)),
+            (SESSION_OUTPUT, _) => FeedRecord::SessionOutput(payload),
+            (OUTPUT, _) => FeedRecord::Output(payload),
             _ => return None,
         };
         self.0 = rest;
-        Some((u64_at(header, 0), note))
+        Some((u64_at(header, 0), feed_record))
     }
 }
 
-/// The header of a block, which has all notes of the entries `first ..= last`.
+/// The header of a block, which has all feed records of the entries `first ..= last`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Block {
     pub(super) first: u64,
     pub(super) last: u64,
     /// Tells the entry `last` from those of other histories.
     pub(super) stamp: u64,
-    /// The length of the notes in bytes, and their checksum.
+    /// The length of the feed records in bytes, and their checksum.
     pub(super) len: u64,
     pub(super) checksum: u32,
 }
@@ -144,13 +145,13 @@ impl Block {
         })
     }
 
-    /// Whether `bytes` are the intact notes of this block, in the order of their entries.
+    /// Whether `bytes` are the intact feed records of this block, in the order of their entries.
     pub(super) fn matches(&self, bytes: &[u8]) -> bool {
-        let mut notes = Notes(bytes);
+        let mut feed_records = FeedRecords(bytes);
         let follow = |before, (index, _)| (before..=self.last).contains(&index).then_some(index);
         crc32c::crc32c(bytes) == self.checksum
-            && notes.try_fold(self.first, follow).is_some()
-            && notes.0.is_empty()
+            && feed_records.try_fold(self.first, follow).is_some()
+            && feed_records.0.is_empty()
     }
 }
 

@@ -1,10 +1,10 @@
-//! Reads the notes of a range of entries, on the subscriber's thread.
+//! Reads the feed records of a range of entries, on the subscriber's thread.
 
 use std::io;
 
 use crate::error::StorageError;
-use crate::feed::folder::{Cursor, FeedFiles, NOTES, NoteFile, name};
-use crate::feed::format::{Block, HEADER_BYTES, Notes};
+use crate::feed::folder::{Cursor, FeedFiles, FeedRecordFile, RECORDS_EXTENSION, name};
+use crate::feed::format::{Block, FeedRecords, HEADER_BYTES};
 
 /// A batch ends with the block that takes it beyond this length.
 const BATCH_BYTES: usize = 256 << 10;
@@ -13,29 +13,29 @@ const READ_BYTES: u64 = 128 << 10;
 /// The length of `Written::recent`.
 const RECENT_CURSORS: usize = 128;
 
-/// All notes of consecutive entries.
+/// All feed records of consecutive entries.
 #[derive(Debug)]
-pub struct NoteBatch {
-    /// The notes, for [`Notes`].
+pub struct FeedRecordBatch {
+    /// The feed records, for [`FeedRecords`].
     pub bytes: Vec<u8>,
     /// The last entry.
     pub last: u64,
-    /// Index and stamp of an entry. If the log has that entry, the notes are of its history.
+    /// Index and stamp of an entry. If the log has that entry, the feed records are of its history.
     /// `None`: no block with a stamp was read.
     pub proof: Option<(u64, u64)>,
 }
 
-impl NoteBatch {
-    /// The entries up to `last` have no notes.
+impl FeedRecordBatch {
+    /// The entries up to `last` have no feed records.
     pub fn empty(last: u64) -> Self {
         let (bytes, proof) = (Vec::new(), None);
         Self { bytes, last, proof }
     }
 }
 
-/// Why the notes of an entry were not read.
+/// Why the feed records of an entry were not read.
 #[derive(Debug)]
-pub enum NotesError {
+pub enum FeedReadError {
     /// No intact block covers the entry.
     Gap {
         /// The next entry that may have one.
@@ -46,29 +46,29 @@ pub enum NotesError {
 }
 
 impl FeedFiles {
-    /// Reads the notes of the applied entries from `first` to at most `last`, where
+    /// Reads the feed records of the applied entries from `first` to at most `last`, where
     /// `0 < first <= last`.
     ///
     /// # Errors
-    /// The notes of `first` are not available.
+    /// The feed records of `first` are not available.
     pub fn read(
         &self,
         cursor: &mut Cursor,
         first: u64,
         last: u64,
-    ) -> Result<NoteBatch, NotesError> {
+    ) -> Result<FeedRecordBatch, FeedReadError> {
         let state = self.state();
         let unwritten = self.unwritten();
         if first >= unwritten {
-            return Ok(NoteBatch::empty(last));
+            return Ok(FeedRecordBatch::empty(last));
         }
         let Some(written) = &state.written else {
-            return Err(NotesError::Gap { next: unwritten });
+            return Err(FeedReadError::Gap { next: unwritten });
         };
         let begun = written.files.partition_point(|file| *file <= first);
         let end = written.files.get(begun).copied().unwrap_or(unwritten);
         let file = written.files[..begun].last().copied();
-        let file = file.ok_or(NotesError::Gap { next: end })?;
+        let file = file.ok_or(FeedReadError::Gap { next: end })?;
         let known = written.recent.iter().chain([&*cursor]);
         let usable = known.filter(|known| known.file == file && known.first <= first);
         let offset = usable.map(|known| known.offset).max().unwrap_or(0);
@@ -78,13 +78,14 @@ impl FeedFiles {
             first,
         };
         drop(state);
-        let (folder, name) = (self.folder(), name(file, NOTES));
+        let (folder, name) = (self.folder(), name(file, RECORDS_EXTENSION));
         let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => NotesError::Gap { next: end },
-            _ => NotesError::Io(StorageError::io("read", &folder.path(&name), error)),
+            io::ErrorKind::NotFound => FeedReadError::Gap { next: end },
+            _ => FeedReadError::Io(StorageError::io("read", &folder.path(&name), error)),
         };
         let mut scan = folder.open(&name).and_then(Scan::new).map_err(failed)?;
-        let (mut batch, mut offset, mut next) = (NoteBatch::empty(first - 1), cursor.offset, end);
+        let (mut batch, mut offset, mut next) =
+            (FeedRecordBatch::empty(first - 1), cursor.offset, end);
         let last_in_file = last.min(end - 1);
         while batch.last < last_in_file && batch.bytes.len() < BATCH_BYTES {
             let Some(block) = scan.find(&mut offset, batch.last + 1).map_err(failed)? else {
@@ -99,11 +100,11 @@ impl FeedFiles {
                 self.remember(*cursor);
             }
             offset += HEADER_BYTES as u64;
-            let mut notes = Notes(scan.bytes(offset, block.len).map_err(failed)?);
+            let mut feed_records = FeedRecords(scan.bytes(offset, block.len).map_err(failed)?);
             offset += block.len;
-            notes.split_through(batch.last);
+            feed_records.split_through(batch.last);
             batch.last = block.last.min(last_in_file);
-            batch.bytes.extend(notes.split_through(batch.last).0);
+            batch.bytes.extend(feed_records.split_through(batch.last).0);
             batch.proof = (block.stamp != 0).then_some((block.last, block.stamp));
             if batch.last == block.last {
                 (cursor.offset, cursor.first) = (offset, batch.last + 1);
@@ -111,8 +112,8 @@ impl FeedFiles {
         }
         self.remember(*cursor);
         match batch.last + 1 {
-            after if after == first => Err(NotesError::Gap { next }),
-            after if after == unwritten => Ok(NoteBatch { last, ..batch }),
+            after if after == first => Err(FeedReadError::Gap { next }),
+            after if after == unwritten => Ok(FeedRecordBatch { last, ..batch }),
             _ => Ok(batch),
         }
     }
@@ -128,7 +129,7 @@ impl FeedFiles {
 
 /// A file that is read through a buffer.
 struct Scan {
-    file: Box<dyn NoteFile>,
+    file: Box<dyn FeedRecordFile>,
     len: u64,
     buffer: Vec<u8>,
     /// The offset of the buffer in the file.
@@ -136,7 +137,7 @@ struct Scan {
 }
 
 impl Scan {
-    fn new(file: Box<dyn NoteFile>) -> io::Result<Self> {
+    fn new(file: Box<dyn FeedRecordFile>) -> io::Result<Self> {
         Ok(Self {
             len: file.size()?,
             file,

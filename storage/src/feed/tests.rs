@@ -1,8 +1,8 @@
-//! Tests that a reader gets exactly the notes of an entry, or a gap.
+//! Tests that a reader gets exactly the feed records of an entry, or a gap.
 
 use std::ops::RangeInclusive;
 
-use super::folder::{BEGIN, NOTES, name};
+use super::folder::{BEGIN, RECORDS_EXTENSION, name};
 use super::*;
 use crate::medium::{Dir, File};
 use crate::simulated::memory::{Fault, Loss, Memory};
@@ -18,20 +18,23 @@ fn open(dir: &Memory, applied: u64) -> FeedWriter {
     FeedWriter::open(dir.clone(), true, FeedStart { applied, ..START }).expect("opened")
 }
 
-fn notes_of(index: u64) -> Vec<Note<'static>> {
+fn feed_records_of(index: u64) -> Vec<FeedRecord<'static>> {
     match index % 4 {
         0 => vec![],
-        1 => vec![Note::Fired(index), Note::Output(&[7; 300])],
-        2 => vec![Note::SessionEnded(index), Note::SessionOutput(b"")],
-        _ => vec![Note::Skipped],
+        1 => vec![FeedRecord::Fired(index), FeedRecord::Output(&[7; 300])],
+        2 => vec![
+            FeedRecord::SessionEnded(index),
+            FeedRecord::SessionOutput(b""),
+        ],
+        _ => vec![FeedRecord::Skipped],
     }
 }
 
 /// Writes a block after each even entry.
 fn apply(writer: &mut FeedWriter, entries: RangeInclusive<u64>) {
     for index in entries {
-        for note in notes_of(index) {
-            writer.note(index, note);
+        for feed_record in feed_records_of(index) {
+            writer.add_feed_record(index, feed_record);
         }
         if index % 2 == 0 {
             let _ = writer.write(index, |index| index);
@@ -39,17 +42,21 @@ fn apply(writer: &mut FeedWriter, entries: RangeInclusive<u64>) {
     }
 }
 
-/// Checks the notes up to `last`, and returns the entries in gaps.
+/// Checks the feed records up to `last`, and returns the entries in gaps.
 fn gaps(writer: &FeedWriter, last: u64) -> Vec<u64> {
     let (mut cursor, mut first, mut gaps) = (Cursor::default(), 1, Vec::new());
     while first <= last {
         first = match writer.files().read(&mut cursor, first, last.min(first + 4)) {
             Ok(batch) => {
-                let of = |index| notes_of(index).into_iter().map(move |note| (index, note));
-                assert!(Notes(&batch.bytes).eq((first..=batch.last).flat_map(of)));
+                let of = |index| {
+                    feed_records_of(index)
+                        .into_iter()
+                        .map(move |feed_record| (index, feed_record))
+                };
+                assert!(FeedRecords(&batch.bytes).eq((first..=batch.last).flat_map(of)));
                 batch.last + 1
             }
-            Err(NotesError::Gap { next }) => {
+            Err(FeedReadError::Gap { next }) => {
                 assert!(next > first);
                 gaps.extend(first..next);
                 next
@@ -61,7 +68,7 @@ fn gaps(writer: &FeedWriter, last: u64) -> Vec<u64> {
 }
 
 #[test]
-fn a_group_without_notes_writes_nothing_and_has_no_gap() {
+fn a_group_without_feed_records_writes_nothing_and_has_no_gap() {
     let dir = Memory::new(1);
     let mut writer = open(&dir, 9);
     writer.write(20, |_| 1).expect("nothing to write");
@@ -91,7 +98,7 @@ fn entries_that_were_applied_elsewhere_are_in_a_gap() {
 }
 
 #[test]
-fn a_power_cut_loses_no_flushed_note_and_a_replay_writes_the_others_again() {
+fn a_power_cut_loses_no_flushed_feed_record_and_a_replay_writes_the_others_again() {
     let dir = Memory::new(1);
     let mut writer = open(&dir, 0);
     apply(&mut writer, 1..=2);
@@ -134,13 +141,13 @@ fn a_first_output_without_a_file_is_an_error() {
     let dir = Memory::new(1);
     let mut writer = open(&dir, 0);
     dir.fail_at(dir.steps(), Fault::Full);
-    writer.note(1, Note::Output(b""));
+    writer.add_feed_record(1, FeedRecord::Output(b""));
     assert!(writer.check().is_err_and(|it| it.is_disk_full()));
 }
 
 #[test]
 fn a_damaged_byte_costs_one_block() {
-    let (dir, name) = (Memory::new(1), name(1, NOTES));
+    let (dir, name) = (Memory::new(1), name(1, RECORDS_EXTENSION));
     let mut writer = open(&dir, 0);
     apply(&mut writer, 1..=8);
     for at in 0..dir.open(&name).and_then(|it| it.length()).expect("found") {
@@ -148,7 +155,7 @@ fn a_damaged_byte_costs_one_block() {
         flip().expect("damaged");
         assert_eq!(gaps(&writer, 8).len(), 2, "byte {at}");
         let (lost, first) = (
-            lost_notes(dir.clone(), 1, 8).expect("read"),
+            lost_feed_records(dir.clone(), 1, 8).expect("read"),
             gaps(&writer, 8)[0],
         );
         let entries = format!("entries {first} to {} ", first + 1);
@@ -165,8 +172,8 @@ fn a_long_batch_is_read_in_parts_and_removed_with_the_log() {
     let dir = Memory::new(1);
     let mut writer = open(&dir, 0);
     for index in 1..=2000 {
-        for note in notes_of(index) {
-            writer.note(index, note);
+        for feed_record in feed_records_of(index) {
+            writer.add_feed_record(index, feed_record);
         }
     }
     writer.write(2000, |index| index).expect("written");
@@ -179,7 +186,7 @@ fn a_long_batch_is_read_in_parts_and_removed_with_the_log() {
 }
 
 #[test]
-fn a_crash_around_the_first_note_leaves_no_gap_before_a_snapshot() {
+fn a_crash_around_the_first_feed_record_leaves_no_gap_before_a_snapshot() {
     for (step, applied) in (0..30).flat_map(|step| [(step, 0), (step, 8)]) {
         let dir = Memory::new(step);
         let mut writer = open(&dir, applied);
@@ -202,7 +209,7 @@ fn a_gap_is_a_loss_unless_a_snapshot_of_a_peer_explains_it_or_the_log_lacks_it()
     writer.skip_through(50);
     apply(&mut writer, 51..=90);
     let losses = |first, snapshot| {
-        lost_notes(dir.clone(), first, snapshot)
+        lost_feed_records(dir.clone(), first, snapshot)
             .expect("read")
             .len()
     };
@@ -219,22 +226,24 @@ fn the_files_of_a_flush_that_could_not_open_them_are_in_the_next_one() {
     let dir = Memory::new(1);
     let mut writer = open(&dir, 0);
     apply(&mut writer, 1..=40);
-    dir.rename(&name(1, NOTES), "feed/away").expect("renamed");
+    dir.rename(&name(1, RECORDS_EXTENSION), "feed/away")
+        .expect("renamed");
     writer
         .take_flush()
         .expect("due")
         .run()
         .expect_err("a file is missing");
-    dir.rename("feed/away", &name(1, NOTES)).expect("renamed");
+    dir.rename("feed/away", &name(1, RECORDS_EXTENSION))
+        .expect("renamed");
     writer.take_flush().expect("due").run().expect("flushed");
     assert_eq!(gaps(&open(&dir.power_cut(Loss::All), 40), 40), [0; 0]);
 }
 
 #[test]
-fn an_entry_with_long_notes_has_its_own_block() {
+fn an_entry_with_long_feed_records_has_its_own_block() {
     let mut writer = open(&Memory::new(1), 0);
-    writer.note(2, Note::Output(b"short"));
-    writer.note(5, Note::Output(&vec![0; 1 << 17]));
+    writer.add_feed_record(2, FeedRecord::Output(b"short"));
+    writer.add_feed_record(5, FeedRecord::Output(&vec![0; 1 << 17]));
     writer.write(9, |_| 1).expect("written");
     let end_of_block = |index| {
         let batch = writer.files().read(&mut Cursor::default(), index, index);

@@ -1,4 +1,4 @@
-//! Collects the notes of a batch, and appends them to the newest file without a flush.
+//! Collects the feed records of a batch, and appends them to the newest file without a flush.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use crate::error::{Doing, StorageError};
 use crate::feed::check::lost_folder;
 use crate::feed::digest::OutputSum;
 use crate::feed::folder::{
-    BEGIN, FOLDER, FeedFiles, Folder, FolderOn, NOTES, NoteFile, indexes, name,
+    BEGIN, FOLDER, FeedFiles, FeedRecordFile, Folder, FolderOn, RECORDS_EXTENSION, indexes, name,
 };
-use crate::feed::format::{Block, HEADER_BYTES, Note, Notes};
+use crate::feed::format::{Block, FeedRecord, FeedRecords, HEADER_BYTES};
 use crate::medium::{Dir, reserve};
 use crate::snapshot::Snapshots;
 use crate::warnings::{OrWarn, Survived};
@@ -23,23 +23,23 @@ const MAX_FILE_BYTES: u64 = 8 << 20;
 /// The state with which a group starts.
 #[derive(Clone, Copy, Debug)]
 pub struct FeedStart {
-    /// The last entry in the state. Later ones are applied again, with the same notes.
+    /// The last entry in the state. Later ones are applied again, with the same feed records.
     pub applied: u64,
-    /// Any command may have notes, so the absence of files proves nothing: an earlier release may
-    /// have applied the entries.
+    /// Any command may have feed records, so the absence of files proves nothing: an earlier
+    /// release may have applied the entries.
     pub has_sessions: bool,
     /// The state was applied from a directory that is lost.
     pub is_inherited: bool,
-    /// The length of a segment of the log. Files of notes are no longer, so that they are removed
-    /// as promptly.
+    /// The length of a segment of the log. Files of feed records are no longer, so that they are
+    /// removed as promptly.
     pub segment_bytes: u64,
 }
 
-/// The writer of a group's notes.
+/// The writer of a group's feed records.
 pub struct FeedWriter {
     files: Arc<FeedFiles>,
     file_bytes: u32,
-    /// The next process needs blocks also for entries without notes.
+    /// The next process needs blocks also for entries without feed records.
     needs_blocks: bool,
     /// A start may skip entries for which no block was needed.
     has_bare_entries: bool,
@@ -49,14 +49,14 @@ pub struct FeedWriter {
 
 #[derive(Default)]
 struct Active {
-    /// The notes that are not written yet.
-    notes: Vec<u8>,
+    /// The feed records that are not written yet.
+    feed_records: Vec<u8>,
     outputs: OutputSum,
     /// The file that this process appends to, by its first entry, and its length.
     newest: Option<u64>,
     len: u64,
     /// The open file that `newest` names, unless the group is idle.
-    file: Option<Box<dyn NoteFile>>,
+    file: Option<Box<dyn FeedRecordFile>>,
     /// The files that were written since the last flush.
     unflushed: Vec<u64>,
     /// Whether the first output of this process has made a file durable; `None` before it.
@@ -65,15 +65,15 @@ struct Active {
     loss: Option<String>,
 }
 
-/// Makes the written notes durable, on any thread.
+/// Makes the written feed records durable, on any thread.
 pub struct FeedFlush(Arc<FeedFiles>, Vec<u64>);
 
 impl FeedFlush {
     /// Waits for the disk.
     ///
     /// # Errors
-    /// The notes are not durable, so no snapshot may contain their entries. The next flush includes
-    /// these files, which helps only after a lack of descriptors.
+    /// The feed records are not durable, so no snapshot may contain their entries. The next flush
+    /// includes these files, which helps only after a lack of descriptors.
     pub fn run(self) -> Result<(), StorageError> {
         self.0.flush(&self.1).inspect_err(|_| {
             let mut state = self.0.state();
@@ -130,7 +130,7 @@ impl FeedWriter {
     pub fn open(dir: impl Dir, sync: bool, start: FeedStart) -> Result<Self, StorageError> {
         let names = dir.list(FOLDER).doing("list", &dir.path(FOLDER))?;
         let (folder, next) = (Arc::new(FolderOn { dir, sync }), start.applied + 1);
-        let mut files: Vec<u64> = indexes(&names, NOTES).collect();
+        let mut files: Vec<u64> = indexes(&names, RECORDS_EXTENSION).collect();
         files.sort_unstable();
         let loss = lost_folder(&*folder, &names);
         let needs_blocks = start.has_sessions || !files.is_empty() || loss.is_some();
@@ -138,7 +138,7 @@ impl FeedWriter {
             // The next block replaces the file `next`. Until then that may be the only sign that
             // the group has outputs.
             if file > next {
-                folder.remove(&name(file, NOTES))?;
+                folder.remove(&name(file, RECORDS_EXTENSION))?;
             }
         }
         // Their snapshots were not stored, or are no longer used.
@@ -179,19 +179,19 @@ impl FeedWriter {
         &self.files
     }
 
-    /// Adds a note of the entry that is being applied. The first output waits for the disk: a state
-    /// machine may store the entry's effect at any time from now on, and the next start then has to
-    /// know that notes may be missing.
-    pub fn note(&mut self, index: u64, note: Note<'_>) {
+    /// Adds a feed record of the entry that is being applied. The first output waits for the disk:
+    /// a state machine may store the entry's effect at any time from now on, and the next start
+    /// then has to know that feed records may be missing.
+    pub fn add_feed_record(&mut self, index: u64, feed_record: FeedRecord<'_>) {
         if std::mem::take(&mut self.has_bare_entries) {
-            // After a failure the next block covers them, like any entries without notes.
+            // After a failure the next block covers them, like any entries without feed records.
             let covered = self.cover_bare_entries(index);
             covered.or_warn(Survived::FeedBlock, &self.files.folder().path(FOLDER));
         }
         self.needs_blocks = true;
         let active = self.active.get_or_insert_default();
-        note.encode(index, &mut active.notes);
-        let Some(output) = note.output() else {
+        feed_record.encode(index, &mut active.feed_records);
+        let Some(output) = feed_record.output() else {
             return;
         };
         active.outputs.add(index, output);
@@ -204,9 +204,9 @@ impl FeedWriter {
         }
     }
 
-    /// Records atomically that the entries before `next` have no notes. So far the absence of files
-    /// has said that, so a first file that lost its first block in a crash would put them into a
-    /// gap.
+    /// Records atomically that the entries before `next` have no feed records. So far the absence
+    /// of files has said that, so a first file that lost its first block in a crash would put them
+    /// into a gap.
     #[cold]
     fn cover_bare_entries(&mut self, next: u64) -> Result<(), StorageError> {
         let folder = self.files.folder();
@@ -227,7 +227,7 @@ impl FeedWriter {
             .write(0, [&block.encode(0), &[]])?;
         folder.flush_file(&temporary)?;
         folder.flush_names()?;
-        folder.rename(&temporary, &name(first, NOTES))?;
+        folder.rename(&temporary, &name(first, RECORDS_EXTENSION))?;
         folder.flush_names()?;
         let mut state = self.files.state();
         state.written.get_or_insert_default().files.push(first);
@@ -242,15 +242,17 @@ impl FeedWriter {
         self.active.as_ref().map_or(0, |it| it.outputs.sum)
     }
 
-    /// Whether notes wait for [`write`](Self::write).
+    /// Whether feed records wait for [`write`](Self::write).
     #[inline]
-    pub fn has_notes(&self) -> bool {
-        self.active.as_ref().is_some_and(|it| !it.notes.is_empty())
+    pub fn has_feed_records(&self) -> bool {
+        self.active
+            .as_ref()
+            .is_some_and(|it| !it.feed_records.is_empty())
     }
 
-    /// The notes that wait for [`write`](Self::write).
-    pub fn unwritten_notes(&self) -> Notes<'_> {
-        Notes(self.active.as_ref().map_or(&[], |it| &it.notes))
+    /// The feed records that wait for [`write`](Self::write).
+    pub fn unwritten_feed_records(&self) -> FeedRecords<'_> {
+        FeedRecords(self.active.as_ref().map_or(&[], |it| &it.feed_records))
     }
 
     /// Checks that the first output has made a file durable.
@@ -263,19 +265,20 @@ impl FeedWriter {
         first.unwrap_or(Ok(()))
     }
 
-    /// Covers the entries up to `last` with blocks, unless the group has never had a note.
+    /// Covers the entries up to `last` with blocks, unless the group has never had a feed record.
     /// `stamp_of` identifies an entry's history.
     ///
     /// # Errors
-    /// The disk failed or is full. The notes that are not written are kept for the next call.
+    /// The disk failed or is full. The feed records that are not written are kept for the next
+    /// call.
     pub fn write(&mut self, last: u64, stamp_of: impl Fn(u64) -> u64) -> Result<(), StorageError> {
         if !self.needs_blocks {
             self.has_bare_entries = true;
             return Ok(());
         }
         let active = self.active.get_or_insert_default();
-        let mut notes = std::mem::take(&mut active.notes);
-        let (mut rest, mut first) = (&notes[..], self.files.unwritten());
+        let mut feed_records = std::mem::take(&mut active.feed_records);
+        let (mut rest, mut first) = (&feed_records[..], self.files.unwritten());
         let mut outcome = Ok(());
         while first <= last {
             let (bytes, last) = next_block(rest, first, last);
@@ -298,8 +301,8 @@ impl FeedWriter {
             self.files.set_unwritten(first);
         }
         let kept = if outcome.is_ok() { 0 } else { rest.len() };
-        notes.drain(..notes.len() - kept);
-        active.notes = notes;
+        feed_records.drain(..feed_records.len() - kept);
+        active.feed_records = feed_records;
         if reserve::is_short() {
             active.file = None;
         }
@@ -309,7 +312,7 @@ impl FeedWriter {
     /// A snapshot up to `last` has replaced the state, so its entries are in a gap.
     pub fn skip_through(&mut self, last: u64) {
         if let Some(active) = &mut self.active {
-            active.notes.clear();
+            active.feed_records.clear();
             active.outputs = OutputSum::default();
         }
         self.files.set_unwritten(last + 1);
@@ -332,7 +335,7 @@ impl FeedWriter {
     pub fn release_memory(&mut self) {
         if let Some(active) = &mut self.active {
             active.file = None;
-            active.notes.shrink_to_fit();
+            active.feed_records.shrink_to_fit();
         }
     }
 }
@@ -348,26 +351,31 @@ impl Drop for FeedWriter {
 }
 
 impl Active {
-    fn append(&mut self, to: &FeedFiles, block: &Block, notes: &[u8]) -> Result<(), StorageError> {
+    fn append(
+        &mut self,
+        to: &FeedFiles,
+        block: &Block,
+        feed_records: &[u8],
+    ) -> Result<(), StorageError> {
         let offset = self.len;
         self.open(to)?
-            .write(offset, [&block.encode(offset), notes])?;
+            .write(offset, [&block.encode(offset), feed_records])?;
         self.len += HEADER_BYTES as u64 + block.len;
         Ok(())
     }
 
     /// Opens or creates the file for the next block.
-    fn open(&mut self, files: &FeedFiles) -> Result<&dyn NoteFile, StorageError> {
+    fn open(&mut self, files: &FeedFiles) -> Result<&dyn FeedRecordFile, StorageError> {
         let file = match (self.file.take(), self.newest) {
             (Some(file), _) => file,
             (None, Some(newest)) => {
-                let (folder, name) = (files.folder(), name(newest, NOTES));
+                let (folder, name) = (files.folder(), name(newest, RECORDS_EXTENSION));
                 let opened = folder.open(&name).doing("open", &folder.path(&name));
                 opened.inspect_err(|_| (self.newest, self.len) = (None, 0))?
             }
             (None, None) => {
                 let first = files.unwritten();
-                let file = files.folder().create(&name(first, NOTES))?;
+                let file = files.folder().create(&name(first, RECORDS_EXTENSION))?;
                 let mut state = files.state();
                 let listed = &mut state.written.get_or_insert_default().files;
                 if listed.last() != Some(&first) {
@@ -390,14 +398,15 @@ fn mark_begin(folder: &dyn Folder, first: u64) -> Result<(), StorageError> {
     folder.flush_names()
 }
 
-/// The first block of the notes of the entries `first ..= last`: its notes, and its last entry.
+/// The first block of the feed records of the entries `first ..= last`: its feed records, and its
+/// last entry.
 fn next_block(all: &[u8], first: u64, last: u64) -> (&[u8], u64) {
-    let (mut notes, mut len) = (Notes(all), 0);
+    let (mut feed_records, mut len) = (FeedRecords(all), 0);
     while all.len() > BLOCK_BYTES
-        && let Some((index, _)) = notes.clone().next()
+        && let Some((index, _)) = feed_records.clone().next()
     {
-        let of_entry = notes.split_through(index).0.len();
-        // Otherwise each reader of an earlier entry would read these notes too.
+        let of_entry = feed_records.split_through(index).0.len();
+        // Otherwise each reader of an earlier entry would read these feed records too.
         if of_entry > BLOCK_BYTES && index > first {
             return (&all[..len], index - 1);
         }

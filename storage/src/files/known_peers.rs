@@ -42,7 +42,7 @@ use crate::record::{u16_at, u64_at};
 pub(crate) const PEERS_NAME: &str = "peers";
 const HEAD: usize = 16;
 const ANCESTORS_AT: usize = 4032;
-/// The ancestors that are kept. So many fit into the note for a node of another cluster.
+/// The ancestors that are kept. So many fit into the introduction for a node of another cluster.
 pub const MAX_ANCESTORS: usize = 7;
 const VERSION: u16 = 1;
 const MAGIC: u64 = u64::from_le_bytes(*b"rr peer\n");

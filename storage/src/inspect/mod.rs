@@ -78,9 +78,9 @@ pub struct Inspection {
     pub alone: Outcome,
     /// The outcome of opening the log on a node that can refetch lost data from its peers.
     pub with_peers: Outcome,
-    /// The notes of the feed that are lost, one line each. The log and the state do not depend on
+    /// The feed records that are lost, one line each. The log and the state do not depend on
     /// them.
-    pub lost_notes: Vec<String>,
+    pub lost_feed_records: Vec<String>,
 }
 
 /// The outcome of a start with a directory.
@@ -109,7 +109,7 @@ pub enum Outcome {
 impl Inspection {
     /// Everything that is damaged or lost, one line each; empty for an intact directory. A torn
     /// tail is not damage, because the records cut off there were never acknowledged. Neither is a
-    /// snapshot that was set aside earlier: see [`Inspection::notes`].
+    /// snapshot that was set aside earlier: see [`Inspection::remarks`].
     pub fn damage(&self) -> Vec<String> {
         let mut lines = Vec::new();
         lines.extend(self.identity.problem("identity"));
@@ -174,7 +174,7 @@ impl Inspection {
 
     /// Findings that are not damage but worth knowing, one line each: snapshots that were found
     /// damaged earlier and set aside.
-    pub fn notes(&self) -> Vec<String> {
+    pub fn remarks(&self) -> Vec<String> {
         let aside = |decision: &&Decision| {
             matches!(decision.found, Found::Snapshot(SnapshotFound::SetAside))
         };
@@ -392,14 +392,14 @@ pub fn inspect_in<D: Dir>(dir: &ReadOnly<D>) -> Result<Inspection, StorageError>
         .as_ref()
         .and_then(FolderScan::covered)
         .unwrap_or_default();
-    let lost_notes = match with_peers {
-        Outcome::Opens { first, .. } => feed::lost_notes(dir.clone(), first, snapshot)?,
+    let lost_feed_records = match with_peers {
+        Outcome::Opens { first, .. } => feed::lost_feed_records(dir.clone(), first, snapshot)?,
         _ => Vec::new(),
     };
     Ok(Inspection {
         alone,
         with_peers,
-        lost_notes,
+        lost_feed_records,
         path: root,
         last_opened_by: readonly::last_pid(dir),
         journal_entries: 0,
@@ -565,7 +565,7 @@ fn decide<D: Dir>(
     let plan = plan::make_plan(dir, identity, truncation, rules)?;
     let lost = plan.lost.as_ref().map(|lost| lost.upto);
     if !plan.keep.is_empty() {
-        let (last, spans) = (plan.at.next - 1, &plan.notes.term_spans);
+        let (last, spans) = (plan.at.next - 1, &plan.summary.term_spans);
         if let Some(snapshot) =
             reset::replacement_for(dir, plan.base, last, plan.prev_term, spans, folder)?
         {
@@ -576,7 +576,7 @@ fn decide<D: Dir>(
         first: plan.base,
         last: plan.at.next - 1,
         lost,
-        membership: plan.notes.memberships.last().cloned(),
+        membership: plan.summary.memberships.last().cloned(),
         decisions: plan.decisions,
     })
 }

@@ -14,7 +14,7 @@ use crate::snapshot::Snapshots;
 
 /// The terms and memberships found in a log's records.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct LogSummary {
     /// The terms of the records, each with its first index.
     pub(crate) term_spans: Vec<(u64, u64)>,
     /// The memberships in the records, in order.
@@ -31,7 +31,7 @@ pub(crate) struct Loaded<F> {
     pub(crate) last_time_us: u64,
     /// Term of the record before the first one.
     pub(crate) prev_term: u64,
-    pub(crate) notes: Notes,
+    pub(crate) summary: LogSummary,
     /// The flushed index in the marker at the tail.
     pub(crate) marker_flushed: u64,
     pub(crate) next_seq: u64,

@@ -13,8 +13,8 @@
 //! An open that finds no descriptor has done nothing. So the logs of a host [wait](open_or_wait)
 //! when the reserve is used up too, as they wait for a slow disk. Invariant: a descriptor of the
 //! reserve comes back without a further open. While the reserve [is short](is_short), a log closes
-//! its next segment, its full segments and its notes at once, and the journal releases its files on
-//! request. Snapshot transfers share a thread, which [never
+//! its next segment, its full segments and its feed records at once, and the journal releases its
+//! files on request. Snapshot transfers share a thread, which [never
 //! waits](without_waiting_for_descriptors).
 
 use std::cell::Cell;

@@ -42,8 +42,8 @@ impl SharedBytes {
     pub(crate) fn slice(&self, range: Range<usize>) -> &[u8] {
         let cells = &self.cells[range];
         // SAFETY: the cells are one initialized allocation that lives as long as `self`, and
-        // `UnsafeCell<u8>` has the layout of `u8`. The `Sync` note above promises that nothing
-        // writes this range meanwhile.
+        // `UnsafeCell<u8>` has the layout of `u8`. The comment on `Sync` above promises that
+        // nothing writes this range meanwhile.
         unsafe { std::slice::from_raw_parts(cells.as_ptr().cast::<u8>(), cells.len()) }
     }
 
@@ -57,8 +57,8 @@ impl SharedBytes {
         let _alone = self.lock.lock();
         let cells = &self.cells[at..at + bytes.len()];
         // SAFETY: the range is in bounds. `bytes` does not overlap the range, because no reader
-        // holds a slice of a range that is being written (the `Sync` note above). The lock excludes
-        // other writers, and copies.
+        // holds a slice of a range that is being written (the comment on `Sync` above). The lock
+        // excludes other writers, and copies.
         unsafe {
             let to = UnsafeCell::raw_get(cells.as_ptr()).cast::<u8>();
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());

@@ -21,7 +21,7 @@
 //!   (`storage/src/journal/health.rs`).
 //! - A segment is purged or repaired while the journal has entries of it, or its filter of file
 //!   names reports a false positive (`storage/src/journal/names.rs`).
-//! - The feed opens a file of notes, or the process has run out of descriptors.
+//! - The feed opens a file, or the process has run out of descriptors.
 //! - A reader is suspended while it fetches the list of segments, and the list changes twice
 //!   meanwhile.
 

@@ -229,8 +229,8 @@ impl<D: Dir> Log<D> {
             prev_term: loaded.prev_term,
             last_time_us,
             snapshot: snapshots.newest,
-            term_runs: std::mem::take(&mut loaded.notes.term_spans),
-            memberships: std::mem::take(&mut loaded.notes.memberships),
+            term_runs: std::mem::take(&mut loaded.summary.term_spans),
+            memberships: std::mem::take(&mut loaded.summary.memberships),
             decisions: std::mem::take(&mut loaded.decisions),
             data_loss: loss_file.into_data_loss(vote),
             excluded: Exclusion::read(&dir, &names)?,
@@ -500,7 +500,7 @@ impl<D: Dir> Opening<D> {
     /// so that it never applies to records that take the place of lost ones.
     fn confirm_commit(&mut self, log: &Loaded<D::File>) -> Result<u64, StorageError> {
         let stored = Commit::read(&self.meta.file)?;
-        let confirmed = stored.within(log.segments[0].view.base, log.last, &log.notes.term_spans);
+        let confirmed = stored.within(log.segments[0].view.base, log.last, &log.summary.term_spans);
         if confirmed != stored {
             confirmed.write(&self.meta.file)?;
             self.flush_meta()?;

@@ -25,7 +25,7 @@ use crate::error::StorageError;
 use crate::files::identity::Identity;
 use crate::files::meta::META_NAME;
 use crate::identifiers::Incarnation;
-use crate::log::loaded::Notes;
+use crate::log::loaded::LogSummary;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
 use crate::medium::{Dir, File};
@@ -69,7 +69,7 @@ pub(crate) struct RecoveryPlan<F> {
     pub(crate) prev_term: u64,
     /// Where the records end in the last segment that stays.
     pub(crate) at: Walk,
-    pub(crate) notes: Notes,
+    pub(crate) summary: LogSummary,
     /// Flushed index in the marker at that place; `None` if a marker has to be written.
     pub(crate) marker_flushed: Option<u64>,
     /// The highest flushed index in any other marker.
@@ -178,7 +178,7 @@ struct LogScan {
     /// The segment in which the records end.
     ending: usize,
     at: Walk,
-    notes: Notes,
+    summary: LogSummary,
     marker_flushed: Option<u64>,
     reseal: Vec<Reseal>,
     /// Offset of the seal in each segment from `start` on, before `ending`.
@@ -214,7 +214,7 @@ impl<D: Dir> LogReader<'_, D> {
                 term: header.prev_term,
                 ..Walk::default()
             },
-            notes: Notes::default(),
+            summary: LogSummary::default(),
             marker_flushed: None,
             reseal: Vec::new(),
             seal_offsets: Vec::new(),
@@ -222,7 +222,7 @@ impl<D: Dir> LogReader<'_, D> {
         };
         loop {
             let candidate = &self.scan.candidates[log.ending];
-            log.at = walk(candidate, log.at, self.limit(), &mut log.notes)?;
+            log.at = walk(candidate, log.at, self.limit(), &mut log.summary)?;
             if log.at.next > self.limit() {
                 if self.is_truncation_outdated(&log)? {
                     let truncation = None;
@@ -414,7 +414,7 @@ fn plan_from<F: File>(
     for seal in &mut log.reseal {
         seal.segment -= log.start;
     }
-    log.notes.term_spans.shrink_to_fit();
+    log.summary.term_spans.shrink_to_fit();
     let header = scan.candidates[log.start].header;
     scan.candidates.truncate(log.ending + 1);
     scan.candidates.drain(..log.start);
@@ -431,7 +431,7 @@ fn plan_from<F: File>(
         decisions: scan.decisions,
         lost: damage.map(|damage| LostRecords { upto, damage }),
         term: tail.term.max(log.at.term),
-        notes: log.notes,
+        summary: log.summary,
         at: log.at,
     })
 }
@@ -552,7 +552,7 @@ fn plan_new_log<F: File>(
             term: prev_term,
             ..Walk::default()
         },
-        notes: Notes::default(),
+        summary: LogSummary::default(),
         marker_flushed: None,
         known_flushed: 0,
         reseal: Vec::new(),

@@ -93,7 +93,7 @@ pub(crate) fn recover<D: Dir>(
         last_term: plan.at.term,
         last_time_us: plan.at.time_us,
         prev_term: plan.prev_term,
-        notes: plan.notes,
+        summary: plan.summary,
         marker_flushed,
         next_seq: plan.next_seq,
         decisions: plan.decisions,

@@ -25,7 +25,7 @@ use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::meta::{META_NAME, MetaState};
 use crate::log::Log;
-use crate::log::loaded::{Loaded, Notes};
+use crate::log::loaded::{Loaded, LogSummary};
 use crate::log::preallocate::{SegmentFactory, Spare};
 use crate::log::segment::{RECORDS_AT, State, segment_name};
 use crate::log::tail_marker::MarkerKind;
@@ -124,7 +124,7 @@ pub(crate) fn replace<D: Dir>(
         last_term: term,
         last_time_us: 0,
         prev_term: term,
-        notes: Notes::default(),
+        summary: LogSummary::default(),
         marker_flushed: if segment_factory.sync { index } else { 0 },
         next_seq: segment_factory.next_seq,
         decisions: Vec::new(),
@@ -254,7 +254,7 @@ pub(crate) fn replacement<D: Dir>(
     snapshots: &FolderScan<D>,
 ) -> Result<Option<(u64, u64)>, StorageError> {
     let first = loaded.segments[0].view.base;
-    let (last, spans) = (loaded.last, &loaded.notes.term_spans);
+    let (last, spans) = (loaded.last, &loaded.summary.term_spans);
     replacement_for(dir, first, last, loaded.prev_term, spans, snapshots)
 }
 

@@ -1,7 +1,7 @@
 //! Reads the records of one segment from the front, and verifies that each follows the one before.
 
 use crate::error::StorageError;
-use crate::log::loaded::Notes;
+use crate::log::loaded::LogSummary;
 use crate::log::segment::RECORDS_AT;
 use crate::medium::File;
 use crate::membership::Membership;
@@ -41,7 +41,7 @@ pub(crate) fn walk<F: File>(
     candidate: &Candidate<F>,
     from: Walk,
     limit: u64,
-    notes: &mut Notes,
+    summary: &mut LogSummary,
 ) -> Result<Walk, StorageError> {
     let view = &candidate.view;
     let mut source = candidate.source()?;
@@ -60,7 +60,7 @@ pub(crate) fn walk<F: File>(
                 if record.header.kind == KIND_MEMBERSHIP {
                     let membership = Membership::of_record(&record)
                         .map_err(|error| StorageError::membership(candidate.file.path(), error))?;
-                    notes.memberships.push(membership);
+                    summary.memberships.push(membership);
                 }
                 (at.offset, at.next) = (at.offset + len as u64, record.last() + 1);
                 record.header
@@ -86,9 +86,9 @@ pub(crate) fn walk<F: File>(
                 break;
             }
         };
-        let last = notes.term_spans.last();
+        let last = summary.term_spans.last();
         if last.is_none_or(|&(term, _)| term != header.term) {
-            notes.term_spans.push((header.term, header.index));
+            summary.term_spans.push((header.term, header.index));
         }
         (at.term, at.time_us) = (header.term, header.time_us);
     }

@@ -14,9 +14,9 @@ use super::*;
 
 /// Keeps every command, and replies with the first of them.
 #[derive(Default)]
-pub(super) struct Notes(pub(super) Vec<u8>);
+pub(super) struct Memos(pub(super) Vec<u8>);
 
-impl StateMachine for Notes {
+impl StateMachine for Memos {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         while let Some((entry, reply)) = batch.next() {
             self.0.extend_from_slice(entry.command);
@@ -30,8 +30,8 @@ impl StateMachine for Notes {
     }
 
     fn snapshot(&mut self) -> io::Result<CapturedState> {
-        let notes = self.0.clone();
-        Ok(Box::new(move |out: &mut dyn Write| out.write_all(&notes)))
+        let memos = self.0.clone();
+        Ok(Box::new(move |out: &mut dyn Write| out.write_all(&memos)))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -41,7 +41,7 @@ impl StateMachine for Notes {
 }
 
 fn start(planned: Builder) -> Node {
-    planned.start(Notes::default()).expect("the node starts")
+    planned.start(Memos::default()).expect("the node starts")
 }
 
 /// Nodes with these ids that bootstrap a cluster.
@@ -64,7 +64,7 @@ fn start_all(planned: Vec<Builder>) -> Vec<Node> {
     planned.into_iter().map(start).collect()
 }
 
-pub(super) fn notes(node: &Node) -> String {
+pub(super) fn memos(node: &Node) -> String {
     let read = until_some("a read is answered", || {
         node.read(b"", Consistency::Linearizable).ok()?.wait().ok()
     });
@@ -107,18 +107,18 @@ fn a_cluster_with_other_members_begins_with_a_backup_of_a_running_one() {
     assert_eq!(last.bytes, b"abce");
     assert!(last.index > index, "the log goes on");
     for node in &new {
-        assert_eq!(notes(node), "abce");
+        assert_eq!(memos(node), "abce");
         assert_eq!(node.members().list.len(), 3);
         assert_eq!(node.status().refusals, []);
     }
-    assert_eq!(notes(&old[1]), "abcd", "the old cluster goes on");
+    assert_eq!(memos(&old[1]), "abcd", "the old cluster goes on");
 }
 
 /// The log goes on from the backup, so it has the indexes of the lost sessions once more.
 #[test]
 fn a_session_that_is_not_in_the_backup_is_not_that_of_another_client() {
     let start = |planned: Builder| {
-        let machine = Sessions::new(Notes::default(), SessionLimits::default());
+        let machine = Sessions::new(Memos::default(), SessionLimits::default());
         planned.start(machine).expect("the node starts")
     };
     let open = |node: &Node| Session::open([node.clone()], DEADLINE).expect("it is opened");
@@ -185,7 +185,7 @@ fn a_restore_on_some_members_gives_all_the_state_of_the_backup() {
         let new = start_all(planned);
         assert_eq!(commit(&new[0], b"b").bytes, b"ab");
         for node in &new {
-            assert_eq!(notes(node), "ab");
+            assert_eq!(memos(node), "ab");
         }
     }
 }
@@ -233,7 +233,7 @@ fn a_bad_backup_or_directory_is_refused_and_nothing_is_changed() {
     let members = node.members().list;
     let other = Node::builder(NodeId(1), &data, members.clone()).cluster("another");
     assert!(refused(&file, &other).contains("belongs to cluster"));
-    assert_eq!(notes(&start(planned)).len(), 1000);
+    assert_eq!(memos(&start(planned)).len(), 1000);
 
     let running = Node::builder(NodeId(1), dir.path().join("old-1"), members);
     assert!(refused(&file, &running).contains("already in use"));
@@ -269,8 +269,8 @@ fn each_group_of_a_host_begins_with_its_backup() {
         let node = running
             .group(group, members.clone())
             .one_of_many()
-            .start(Notes::default());
-        assert_eq!(notes(&node.expect("the group opens")), has);
+            .start(Memos::default());
+        assert_eq!(memos(&node.expect("the group opens")), has);
     }
 }
 
@@ -314,7 +314,7 @@ fn an_export_fails_alone() {
     let ended = node.export_snapshot(&mut Vec::new());
     assert!(matches!(ended, Err(SnapshotError::Stopped)), "{ended:?}");
     let again = start(plan(&dir, "old", &[1]).remove(0));
-    assert_eq!(notes(&again), "ab");
+    assert_eq!(memos(&again), "ab");
 }
 
 /// Takes one piece, and then nothing until the test has dropped its side.
@@ -355,7 +355,7 @@ fn an_administration_client_gets_a_backup_from_a_follower_one_at_a_time() {
     std::fs::write(&file, out).expect("written");
     let new = plan(&dir, "new", &[1]).remove(0);
     assert_eq!(new.restore(&file).expect("restored"), index);
-    assert_eq!(notes(&start(new)).len(), 300 * MAX_ENTRY);
+    assert_eq!(memos(&start(new)).len(), 300 * MAX_ENTRY);
 
     let (sender, receiver) = std::sync::mpsc::sync_channel(0);
     let mut slow = hosts(DEADLINE);

@@ -365,7 +365,7 @@ fn the_outputs_of_another_history_are_not_served() {
 }
 
 #[test]
-fn entries_that_a_release_without_notes_has_applied_count_as_compacted() {
+fn entries_that_a_release_without_feed_records_has_applied_count_as_compacted() {
     let places = Places::new();
     let start = || start_single(&places, in_sessions()).expect("it starts");
     let node = start();

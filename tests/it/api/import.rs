@@ -9,7 +9,7 @@ use ringraft::machine::{DurableState, TestLog};
 use ringraft::offline::{BackupOrigin, write_backup};
 use ringraft::session::{Session, SessionLimits, Sessions};
 
-use super::backup::{Notes, notes};
+use super::backup::{Memos, memos};
 use super::history::add_learner;
 use super::on_disk::Tally;
 use super::*;
@@ -28,9 +28,9 @@ fn initial_members_and_a_later_member_have_the_existing_data() {
         let mut places = Places::new();
         let existing = "x".repeat(bytes);
         let origin = BackupOrigin::new(0).index(index).term(term);
-        let file = write(&places, Notes(existing.clone().into()), origin);
+        let file = write(&places, Memos(existing.clone().into()), origin);
         let start =
-            |builder: ringraft::Builder| builder.start(Notes::default()).expect("it starts");
+            |builder: ringraft::Builder| builder.start(Memos::default()).expect("it starts");
         let mut nodes = Vec::from([1, 2, 3].map(|id| {
             assert_eq!(places.builder(id).restore(&file).expect("restored"), index);
             start(places.builder(id))
@@ -43,7 +43,7 @@ fn initial_members_and_a_later_member_have_the_existing_data() {
         nodes[1].shutdown().expect("an orderly end");
         nodes[1] = start(places.builder(2));
         for node in &nodes {
-            assert_eq!(notes(node).strip_prefix(&existing), Some("+"));
+            assert_eq!(memos(node).strip_prefix(&existing), Some("+"));
         }
     }
 }
@@ -94,16 +94,16 @@ fn a_backup_that_cannot_be_written_is_an_error() {
             "{error}"
         );
     };
-    let notes = &mut Notes(vec![7; 1000]);
+    let memos = &mut Memos(vec![7; 1000]);
     for value in [0, (1 << 59) + 1] {
         refuse(
-            notes,
+            memos,
             origin.index(value),
             InvalidInput,
             "BackupOrigin::index",
         );
         refuse(
-            notes,
+            memos,
             origin.term(value),
             InvalidInput,
             "BackupOrigin::term",
@@ -115,7 +115,7 @@ fn a_backup_that_cannot_be_written_is_an_error() {
         Unsupported,
         "StateMachine::snapshot",
     );
-    refuse(notes, origin, WriteZero, "write");
+    refuse(memos, origin, WriteZero, "write");
 
     let places = Places::new();
     let file = places.dir.path().join("backup");

@@ -18,10 +18,10 @@ fn single(places: &Places) -> Node {
     start_single(places, Words::default()).expect("it starts")
 }
 
-/// The findings of `log verify` about the notes.
-fn lost_notes(places: &Places) -> String {
+/// The findings of `log verify` about the feed records.
+fn lost_feed_records(places: &Places) -> String {
     let inspection = storage::inspect::inspect(folder(places).parent().expect("the group"));
-    inspection.expect("readable").lost_notes.concat()
+    inspection.expect("readable").lost_feed_records.concat()
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn the_scrub_and_the_tool_name_damaged_outputs() {
     (0..40).for_each(|_| _ = commit(&node, "a ".repeat(4000).as_bytes()));
     let index = commit(&node, b"damaged").index;
     snapshot_and_crash(&node);
-    assert_eq!(lost_notes(&places), "");
+    assert_eq!(lost_feed_records(&places), "");
     for file in fs::read_dir(folder(&places)).expect("listed") {
         let path = file.expect("listed").path();
         let mut bytes = fs::read(&path).expect("read");
@@ -83,7 +83,7 @@ fn the_scrub_and_the_tool_name_damaged_outputs() {
             fs::write(path, bytes).expect("written");
         }
     }
-    let finding = lost_notes(&places);
+    let finding = lost_feed_records(&places);
     assert!(
         finding.contains(&format!("entries {index} to {index} ")),
         "{finding}"
@@ -105,7 +105,7 @@ fn a_missing_folder_is_not_taken_for_a_feed_without_outputs() {
     let first = commit(&node, b"paid").index + 1;
     snapshot_and_crash(&node);
     fs::remove_dir_all(folder(&places)).expect("removed");
-    assert!(lost_notes(&places).contains("the folder is missing"));
+    assert!(lost_feed_records(&places).contains("the folder is missing"));
     let node = single(&places);
     assert_eq!(node.status().repairs.found, 1);
     assert_eq!(

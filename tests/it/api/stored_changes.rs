@@ -188,7 +188,7 @@ fn sessions_timers_outputs_and_versions_are_exact_after_a_crash_at_any_commit() 
     for kept in 0..=commits.len() {
         places.wipe(0);
         copy_dir(&image, &places.data_dir(0));
-        // A power failure takes the notes, which were not flushed.
+        // A power failure takes the feed records, which were not flushed.
         for file in places
             .data_dir(0)
             .join("group-0/feed")

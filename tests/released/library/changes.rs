@@ -1,4 +1,4 @@
-//! The case `changes`: a state on disk whose last round of notes is after its checkpoint, in saved
+//! The case `changes`: a state on disk whose last round of memos is after its checkpoint, in saved
 //! changes. They are read here by `docs/file_format.md`, without the code under test.
 
 use std::collections::BTreeSet;
@@ -7,11 +7,11 @@ use std::path::Path;
 
 use ringraft::feed::Position;
 
-use super::notes::saved_batches;
+use super::memos::saved_batches;
 use super::{feed, with_case};
 use crate::release::files;
 
-/// The state has the notes of these entries, so `the_library_reads_what_each_release_stored` would
+/// The state has the memos of these entries, so `the_library_reads_what_each_release_stored` would
 /// find them twice if a start took their timers and sessions from the log.
 #[test]
 fn the_saved_changes_have_every_part_and_restore_the_feed() {
@@ -23,7 +23,7 @@ fn the_saved_changes_have_every_part_and_restore_the_feed() {
             let mut rest = &batch.changes[40..];
             let timers = take_part(&mut rest).chunks(16);
             due_times.extend(timers.map(|timer| number(&timer[8..])));
-            take_part(&mut rest); // The notes of the feed.
+            take_part(&mut rest); // The feed records.
             while let Some(&kind) = rest.first() {
                 kinds.insert(kind);
                 rest = &rest[9..];

@@ -31,7 +31,7 @@ impl ClaimedSession {
     }
 
     /// The command of the session.
-    pub(super) fn note(&self) -> String {
+    pub(super) fn memo(&self) -> String {
         format!("claimed with key {}", self.key)
     }
 
@@ -49,7 +49,7 @@ impl ClaimedSession {
     }
 
     fn send_command(&self, connection: &mut Connection) -> Vec<u8> {
-        let frame = port::command(self.session, 1, &self.note());
+        let frame = port::command(self.session, 1, &self.memo());
         connection.ask(&frame, Outcome::Done).1
     }
 }

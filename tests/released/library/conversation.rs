@@ -79,7 +79,7 @@ fn record() {
     };
     request(node, first, "stored");
     case.ask(node, "timer 1 1000");
-    until("the timer fires", || !case.notes(node).0.is_empty());
+    until("the timer fires", || !case.memos(node).0.is_empty());
     request(node, Request::Close { session: closed }, "");
     let items = feed::read(&case, node, Position::at(1));
     running.shut_down();
@@ -316,7 +316,7 @@ fn with_connection(dir: &Path, of: PortOf, talk: impl FnOnce(&mut TcpStream)) {
         .max_hold_bytes(MAX_HOLD_BYTES)
         .max_request_bytes(10_000);
     let (running, servers) = case().serve(dir, of, &options);
-    case().notes(&running.groups[0][0]);
+    case().memos(&running.groups[0][0]);
     talk(&mut port::connect(&servers[0]));
     running.shut_down();
 }

@@ -1,4 +1,5 @@
-//! The stored feed of a release: its notes, the positions that it has issued, and its named holds.
+//! The stored feed of a release: its feed records, the positions that it has issued, and its named
+//! holds.
 
 use ringraft::Node;
 use ringraft::feed::{FeedEvent, Position};
@@ -23,7 +24,7 @@ impl Item {
 
 /// Reads the feed up to the last committed entry.
 pub(super) fn read(case: &Case, node: &Node, from: Position) -> Vec<Item> {
-    case.notes(node);
+    case.memos(node);
     let last = node.status().applied;
     let mut feed = node.subscribe_at(from).expect("the node has the position");
     let mut items = Vec::new();
@@ -80,7 +81,7 @@ fn the_stored_holds_keep_the_feed_and_the_stored_positions_resume_it() {
                     .iter()
                     .position(|item| item.event.starts_with(kind));
                 let (item, rest) = case.feed[at.expect(kind)..].split_first().expect(kind);
-                // No start applies the first round again, so only the stored notes have it.
+                // No start applies the first round again, so only the stored feed records have it.
                 assert!(item.index < second_round, "{item:?}");
                 assert!(
                     read(&case, node, item.position()).starts_with(rest),

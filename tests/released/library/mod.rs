@@ -56,7 +56,7 @@ mod client;
 mod conversation;
 mod feed;
 mod giving_up;
-mod notes;
+mod memos;
 mod overlap;
 mod port;
 mod writer;
@@ -77,7 +77,7 @@ use storage::record::{KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER};
 use storage::{Dir, Disk, Log, Recovered};
 use test_support::processes::{DEADLINE, Processes};
 
-use self::notes::{FIRED, Notes};
+use self::memos::{FIRED, Memos};
 use crate::release::{Build, Release, claim_ports, files, run};
 
 /// The longest time for which a test waits for a timer.
@@ -108,7 +108,7 @@ struct Case {
     /// The groups that were deleted in generation 0.
     deleted: Vec<u32>,
     /// The index of an entry that precedes the newest snapshot and a retry, and the position of its
-    /// note.
+    /// memo.
     subscribe_from: Option<(u64, usize)>,
     groups: Vec<Group>,
     /// The backups of the first group: each file and its contents.
@@ -123,7 +123,8 @@ struct Group {
     /// The number of its history.
     founding: u64,
     /// Without those of timers.
-    notes: Vec<String>,
+    #[serde(rename = "notes")]
+    memos: Vec<String>,
     /// When each timer is due, by its key; `None`: it was cancelled.
     timers: Vec<Option<u64>>,
     members: Vec<String>,
@@ -196,15 +197,15 @@ impl Case {
         let (mut groups, mut hosts) = (vec![Vec::new(); self.groups.len()], Vec::new());
         for &id in &self.nodes {
             if let [group] = &self.groups[..] {
-                let notes = Notes {
+                let memos = Memos {
                     settings: self.settings.clone(),
                     file: self.is_on_disk.then(|| dir.join(format!("{id}.state"))),
                     saves_changes: self.saves_changes,
                     emits: self.emits,
                     newest_version: group.version,
-                    ..Notes::default()
+                    ..Memos::default()
                 };
-                let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
+                let sessions = || Sessions::new(memos.clone(), SessionLimits::default());
                 let node = when_free(|| {
                     let builder = self.node(dir, id, group.id);
                     if self.saves_changes {
@@ -213,7 +214,7 @@ impl Case {
                     } else if self.sessions {
                         builder.start(sessions())
                     } else {
-                        builder.start(notes.clone())
+                        builder.start(memos.clone())
                     }
                 });
                 groups[0].push(node.expect("the node starts"));
@@ -221,7 +222,7 @@ impl Case {
             }
             let host = self.start_host(dir, id);
             for (group, nodes) in self.groups.iter().zip(&mut groups) {
-                let node = when_free(|| self.group(&host, id, group.id).start(Notes::default()));
+                let node = when_free(|| self.group(&host, id, group.id).start(Memos::default()));
                 nodes.push(node.expect("the group opens"));
             }
             hosts.push(host);
@@ -243,11 +244,11 @@ impl Case {
         let (mut nodes, mut hosts, mut servers) = (Vec::new(), Vec::new(), Vec::new());
         for &id in &self.nodes {
             let host = self.start_host(dir, id);
-            let notes = Notes {
+            let memos = Memos {
                 emits: self.emits,
-                ..Notes::default()
+                ..Memos::default()
             };
-            let sessions = || Sessions::new(notes.clone(), SessionLimits::default());
+            let sessions = || Sessions::new(memos.clone(), SessionLimits::default());
             let node = when_free(|| self.group(&host, id, 0).start(sessions()));
             nodes.push(node.expect("the group opens"));
             servers.push(
@@ -283,8 +284,8 @@ impl Case {
         u64::from_le_bytes(self.unwrap(&reply).try_into().expect("a number"))
     }
 
-    /// The notes of timers, and the others.
-    fn notes(&self, node: &Node) -> (Vec<String>, Vec<String>) {
+    /// The memos of timers, and the others.
+    fn memos(&self, node: &Node) -> (Vec<String>, Vec<String>) {
         let reply = Processes::new().until("the node answers a read", || {
             let fault = node.status().error;
             assert!(fault.is_none(), "{fault:?}");
@@ -294,8 +295,8 @@ impl Case {
             pending.ok()?.wait().ok()
         });
         let state = String::from_utf8_lossy(self.unwrap(&reply.bytes));
-        let notes = state.lines().map(String::from);
-        notes.partition(|note| note.starts_with(FIRED))
+        let memos = state.lines().map(String::from);
+        memos.partition(|memo| memo.starts_with(FIRED))
     }
 
     /// Each timer that is due fires once. The others do not, and are pending unless they were
@@ -311,14 +312,14 @@ impl Case {
             }
         }
         let mut found = Processes::new().until("the due timers fire", || {
-            Some(self.notes(node).0).filter(|found| found.len() >= fired.len())
+            Some(self.memos(node).0).filter(|found| found.len() >= fired.len())
         });
         found.sort();
         fired.sort();
         assert_eq!(found, fired);
     }
 
-    /// Starts the nodes, reads everything back, and adds a note to each group.
+    /// Starts the nodes, reads everything back, and adds a memo to each group.
     fn read_back(&mut self, dir: &Path) {
         self.read_back_with(dir, false);
     }
@@ -348,9 +349,9 @@ impl Case {
                 }
             }
             for node in nodes {
-                let (_, notes) = self.notes(node);
-                assert_eq!(notes.len(), group.notes.len(), "group {}", group.id);
-                assert!(notes == group.notes, "the notes of group {}", group.id);
+                let (_, memos) = self.memos(node);
+                assert_eq!(memos.len(), group.memos.len(), "group {}", group.id);
+                assert!(memos == group.memos, "the notes of group {}", group.id);
                 assert_eq!(members(node), group.members);
                 assert_eq!(node.version_in_force(), group.version);
             }
@@ -358,7 +359,7 @@ impl Case {
             self.check_timers(&nodes[0], &mut timers);
             self.groups[at].timers = timers;
             propose(&nodes[0], &self.plain("later"));
-            self.groups[at].notes.push("later".into());
+            self.groups[at].memos.push("later".into());
         }
         running.shut_down();
     }
@@ -454,7 +455,7 @@ fn a_directory_of_c85b340_is_migrated_only_by_its_own_node_with_its_own_list() {
                 .cluster(cluster)
                 .group_id(7)
         };
-        let machine = || Sessions::new(Notes::default(), SessionLimits::default());
+        let machine = || Sessions::new(Memos::default(), SessionLimits::default());
         let refused = when_free(|| node().start(machine())).expect_err("refused");
         assert!(contents() == before, "{refused}");
         refused.to_string()
@@ -515,7 +516,7 @@ fn a_directory_with_the_file_snapshots_opens_and_takes_checkpoints() {
         }
         let running = case.start(dir);
         for node in &running.groups[0] {
-            assert!(case.notes(node).1 == case.groups[0].notes);
+            assert!(case.memos(node).1 == case.groups[0].memos);
             take_snapshot(node);
         }
         running.shut_down();
@@ -541,12 +542,12 @@ fn only_a_setting_that_differs_from_the_stored_ones_is_proposed() {
     with_case("f7023cfe", "repaired", |mut case, dir| {
         let changed = "setting that an upgrade has changed".to_owned();
         *case.settings.last_mut().expect("a setting") = changed.clone();
-        case.groups[0].notes.push(changed.clone());
+        case.groups[0].memos.push(changed.clone());
         let running = case.start(dir);
-        let notes = Processes::new().until("the setting is applied", || {
-            Some(case.notes(&running.groups[0][0]).1).filter(|notes| notes.contains(&changed))
+        let memos = Processes::new().until("the setting is applied", || {
+            Some(case.memos(&running.groups[0][0]).1).filter(|memos| memos.contains(&changed))
         });
-        assert!(notes == case.groups[0].notes, "{notes:#?}");
+        assert!(memos == case.groups[0].memos, "{memos:#?}");
         running.shut_down();
     });
 }
@@ -570,7 +571,7 @@ fn a_host_keeps_the_stored_deletions_and_generations() {
         let host = &running.hosts[0];
         let ids: Vec<u32> = case.groups.iter().map(|group| group.id).collect();
         assert_eq!(host.stored_groups().expect("listed"), ids);
-        let deleted_in = |id| match case.group(host, 1, id).start(Notes::default()) {
+        let deleted_in = |id| match case.group(host, 1, id).start(Memos::default()) {
             Err(StartError::GroupDeleted { generation, .. }) => generation,
             other => panic!("group {id}: {other:?}"),
         };
@@ -590,10 +591,10 @@ fn a_subscriber_gets_no_retry_from_before_the_stored_snapshot() {
         with_case("7fd74fe4", name, |case, dir| {
             let (index, position) = case.subscribe_from.expect("an index");
             let running = case.start(dir);
-            assert_notes_from(
+            assert_memos_from(
                 index,
                 &running.groups[0][0],
-                &case.groups[0].notes[position..],
+                &case.groups[0].memos[position..],
             );
             running.shut_down();
         });
@@ -613,7 +614,7 @@ fn the_feed_of_f7023cfe_begins_after_the_stored_snapshot_and_its_log_has_the_res
                     && record.header.kind == KIND_COMMAND
                     && let Some((_, command)) = Request::decode(record.payload)
                 {
-                    logged.extend(note_in(command).map(|note| (record.header.index, note)));
+                    logged.extend(memo_in(command).map(|memo| (record.header.index, memo)));
                 }
                 ControlFlow::Continue(())
             });
@@ -629,32 +630,32 @@ fn the_feed_of_f7023cfe_begins_after_the_stored_snapshot_and_its_log_has_the_res
                 other => panic!("{other:?}"),
             };
             logged.retain(|(index, _)| *index < first && !retries.contains(index));
-            let (before, after) = case.groups[0].notes[position..].split_at(logged.len());
+            let (before, after) = case.groups[0].memos[position..].split_at(logged.len());
             assert!(!after.is_empty(), "the feed has nothing from {first} on");
-            assert!(logged.iter().map(|(_, note)| note).eq(before));
-            assert_notes_from(first, node, after);
+            assert!(logged.iter().map(|(_, memo)| memo).eq(before));
+            assert_memos_from(first, node, after);
             running.shut_down();
         });
     }
 }
 
-fn note_in(command: &[u8]) -> Option<String> {
-    let is_note = command.starts_with(b"group ");
-    is_note.then(|| String::from_utf8_lossy(command).into_owned())
+fn memo_in(command: &[u8]) -> Option<String> {
+    let is_memo = command.starts_with(b"group ");
+    is_memo.then(|| String::from_utf8_lossy(command).into_owned())
 }
 
-/// Checks the notes in the feed from entry `index` on.
-fn assert_notes_from(index: u64, node: &Node, expected: &[String]) {
+/// Checks the memos in the feed from entry `index` on.
+fn assert_memos_from(index: u64, node: &Node, expected: &[String]) {
     let mut feed = node.subscribe_at(Position::at(index)).expect("in the log");
-    let mut notes = Vec::new();
-    while notes.len() < expected.len() {
+    let mut memos = Vec::new();
+    while memos.len() < expected.len() {
         let batch = feed.wait(DEADLINE).expect("read").expect("in time");
-        notes.extend(batch.items().filter_map(|item| match item.event {
-            FeedEvent::Command { command, .. } => note_in(command),
+        memos.extend(batch.items().filter_map(|item| match item.event {
+            FeedEvent::Command { command, .. } => memo_in(command),
             _ => None,
         }));
     }
-    assert!(notes == expected, "the notes from entry {index} on");
+    assert!(memos == expected, "the notes from entry {index} on");
 }
 
 #[test]
@@ -673,7 +674,7 @@ fn the_stored_voter_records_name_the_directories_and_the_absent_initial_member_t
             case.nodes = nodes;
             let running = case.start(dir);
             for node in &running.groups[0] {
-                assert!(case.notes(node).1 == case.groups[0].notes);
+                assert!(case.memos(node).1 == case.groups[0].memos);
                 Processes::new().until("only an absent founder has an open seat", || {
                     (node.status().open_seats == open_voter_records).then_some(())
                 });
@@ -738,16 +739,16 @@ fn open_log<D: Dir>(disk: D, group: &Path) -> (Log<D>, Recovered) {
     Log::open(disk, options, owner.cluster_id, 0, owner.node_id).expect("it opens")
 }
 
-fn find(bytes: &[u8], note: &str) -> Option<usize> {
-    let mut places = bytes.windows(note.len());
-    places.position(|place| place == note.as_bytes())
+fn find(bytes: &[u8], memo: &str) -> Option<usize> {
+    let mut places = bytes.windows(memo.len());
+    places.position(|place| place == memo.as_bytes())
 }
 
-/// Zeroes a segment below `dir` from this note on. Returns whether a segment had the note.
-fn erase_from(dir: &Path, note: &str) -> bool {
+/// Zeroes a segment below `dir` from this memo on. Returns whether a segment had the memo.
+fn erase_from(dir: &Path, memo: &str) -> bool {
     for segment in files(dir, ".seg") {
         let mut bytes = fs::read(&segment).expect("read");
-        if let Some(at) = find(&bytes, note) {
+        if let Some(at) = find(&bytes, memo) {
             bytes[at..].fill(0);
             fs::write(segment, bytes).expect("written");
             return true;

@@ -1,5 +1,5 @@
 //! The case `overlap`: a journal whose rounds overlapped when the power failed. It ends with these
-//! rounds, each with a further note that the segments lack:
+//! rounds, each with a further memo that the segments lack:
 //!
 //! ```text
 //! ├ lone ┼ overlapping ┼ overlapping ┼ hole ┼ overlapping ┼ overlapping ┤
@@ -24,12 +24,12 @@ const JOURNAL: &str = "1/journal-0";
 /// The length of each of these rounds, with its padding.
 const ROUND_BYTES: usize = 4096;
 
-/// `the_library_reads_what_each_release_stored` finds exactly the acknowledged notes.
+/// `the_library_reads_what_each_release_stored` finds exactly the acknowledged memos.
 #[test]
-fn only_overlapping_rounds_before_a_hole_have_the_last_notes() {
+fn only_overlapping_rounds_before_a_hole_have_the_last_memos() {
     with_case("3b790237", "overlap", |case, dir| {
-        let notes = &case.groups[0].notes;
-        assert!(notes.ends_with(&ACKNOWLEDGED.map(String::from)));
+        let memos = &case.groups[0].memos;
+        assert!(memos.ends_with(&ACKNOWLEDGED.map(String::from)));
         assert_eq!(overlaps(dir, ACKNOWLEDGED), [false, true, true]);
         assert_eq!(overlaps(dir, IN_FLIGHT)[1..], [true, true]);
         let journal = fs::read(dir.join(JOURNAL)).expect("a journal");
@@ -38,7 +38,7 @@ fn only_overlapping_rounds_before_a_hole_have_the_last_notes() {
         assert!(journal[hole..next] == [0; ROUND_BYTES], "there is no hole");
         for segment in files(dir, ".seg") {
             let bytes = fs::read(segment).expect("read");
-            assert_eq!(ACKNOWLEDGED.map(|note| find(&bytes, note)), [None; 3]);
+            assert_eq!(ACKNOWLEDGED.map(|memo| find(&bytes, memo)), [None; 3]);
         }
 
         // The rounds after the hole vouch for this one.
@@ -48,23 +48,23 @@ fn only_overlapping_rounds_before_a_hole_have_the_last_notes() {
     });
 }
 
-/// Whether the round of each note has unreported entries, by `docs/file_format.md`.
-fn overlaps(dir: &Path, notes: [&str; 3]) -> [bool; 3] {
+/// Whether the round of each memo has unreported entries, by `docs/file_format.md`.
+fn overlaps(dir: &Path, memos: [&str; 3]) -> [bool; 3] {
     let journal = fs::read(dir.join(JOURNAL)).expect("a journal");
     assert_eq!(journal[12..14], [3, 0], "the version");
-    notes.map(|note| journal[round_offset(&journal, note)..][36..40] != [0; 4])
+    memos.map(|memo| journal[round_offset(&journal, memo)..][36..40] != [0; 4])
 }
 
-/// Finds the first round with this note. Entries have whole sectors, so later rounds may repeat it.
-fn round_offset(journal: &[u8], note: &str) -> usize {
+/// Finds the first round with this memo. Entries have whole sectors, so later rounds may repeat it.
+fn round_offset(journal: &[u8], memo: &str) -> usize {
     let salt = &journal[16..24];
-    let has_note = |round: &[u8]| round.starts_with(salt) && find(round, note).is_some();
-    journal.chunks(ROUND_BYTES).position(has_note).expect(note) * ROUND_BYTES
+    let has_memo = |round: &[u8]| round.starts_with(salt) && find(round, memo).is_some();
+    journal.chunks(ROUND_BYTES).position(has_memo).expect(memo) * ROUND_BYTES
 }
 
-fn erase_round(dir: &Path, note: &str) {
+fn erase_round(dir: &Path, memo: &str) {
     let mut journal = fs::read(dir.join(JOURNAL)).expect("a journal");
-    let at = round_offset(&journal, note);
+    let at = round_offset(&journal, memo);
     journal[at..][..ROUND_BYTES].fill(0);
     fs::write(dir.join(JOURNAL), journal).expect("written");
 }
@@ -89,33 +89,33 @@ pub(super) fn write_rounds(case: &mut Case, dir: &Path) {
         kind: KIND_COMMAND,
     };
     let mut appender = Appender { log, env, last };
-    let notes = &mut case.groups[0].notes;
+    let memos = &mut case.groups[0].memos;
     // A further segment would end the overlap.
     while appender.log.direct_flushes() < 20 || !appender.log.appends_in_place(2 << 10) {
-        assert!(notes.len() < 10_000, "this machine makes no direct writes");
-        let note = format!("short note {}.", notes.len());
-        appender.begin_round(&note);
+        assert!(memos.len() < 10_000, "this machine makes no direct writes");
+        let memo = format!("short note {}.", memos.len());
+        appender.begin_round(&memo);
         appender.finish_rounds();
-        notes.push(note);
+        memos.push(memo);
     }
-    for note in ACKNOWLEDGED {
-        appender.begin_round(note);
-        notes.push(note.into());
+    for memo in ACKNOWLEDGED {
+        appender.begin_round(memo);
+        memos.push(memo.into());
     }
     appender.finish_rounds();
-    for note in IN_FLIGHT {
-        appender.begin_round(note);
+    for memo in IN_FLIGHT {
+        appender.begin_round(memo);
     }
     appender.finish_rounds(); // Only so that their bytes are in the file.
     mem::forget(appender);
 }
 
-/// Does what a power failure may do: the segment loses the notes that only the journal has flushed,
+/// Does what a power failure may do: the segment loses the memos that only the journal has flushed,
 /// and the first round in flight is lost.
 pub(super) fn cut_power(dir: &Path) {
-    for notes in [ACKNOWLEDGED, IN_FLIGHT] {
+    for memos in [ACKNOWLEDGED, IN_FLIGHT] {
         let expected = [false, true, true];
-        assert_eq!(overlaps(dir, notes), expected, "too slow; try again");
+        assert_eq!(overlaps(dir, memos), expected, "too slow; try again");
     }
     erase_round(dir, IN_FLIGHT[0]);
     assert!(erase_from(dir, ACKNOWLEDGED[0]));
@@ -130,10 +130,10 @@ struct Appender {
 
 impl Appender {
     /// The round stays in flight until [`Self::finish_rounds`] reaps it.
-    fn begin_round(&mut self, note: &str) {
+    fn begin_round(&mut self, memo: &str) {
         self.last.index += 1;
         let (index, mut record) = (self.last.index, Vec::new());
-        encode_into(&mut record, &self.last, note.as_bytes());
+        encode_into(&mut record, &self.last, memo.as_bytes());
         self.log.append(&record, index, index).expect("written");
         self.submit_until(|it| it.log.start_overlapping_flush().expect("sound"));
         // The journal spaces its rounds by 200 µs, or by an eighth of a slow flush.

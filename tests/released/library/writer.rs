@@ -14,7 +14,7 @@ use test_support::processes::{DEADLINE, Processes};
 use test_support::wait::until;
 
 use super::claims::ClaimedSession;
-use super::notes::{FIRED, Notes, POISON, POISON_TIMER, VERSION};
+use super::memos::{FIRED, Memos, POISON, POISON_TIMER, VERSION};
 use super::{
     BACKUP_OF_ALL, Case, Group, Running, SOON_US, erase_from, feed, find, members, open_session,
     overlap, propose, read_case, request, stored_commit_index, take_snapshot,
@@ -100,15 +100,15 @@ fn write_case(case: &Case, dir: &Path) {
     fs::write(dir.join("case.json"), text).expect("written");
 }
 
-/// Does what a power failure may do: a segment that was not flushed loses its last note, which the
+/// Does what a power failure may do: a segment that was not flushed loses its last memo, which the
 /// journal has.
 fn keep_only_in_journal(case: &Case, dir: &Path) {
     let journal = fs::read(dir.join("1/journal-0")).expect("a journal");
     let mut lost = 0;
     for group in &case.groups {
-        let note = group.notes.last().expect("a note");
+        let memo = group.memos.last().expect("a note");
         let folder = dir.join(format!("1/group-{}", group.id));
-        if find(&journal, note).is_some() && erase_from(&folder, note) {
+        if find(&journal, memo).is_some() && erase_from(&folder, memo) {
             lost += 1;
         }
     }
@@ -191,7 +191,7 @@ fn write() {
     kill_process(getpid(), Signal::KILL).expect("killed");
 }
 
-/// Three rounds of notes, with a snapshot after each of the first two.
+/// Three rounds of memos, with a snapshot after each of the first two.
 fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
     let mut running = case.start(dir);
     if name == "groups" {
@@ -201,7 +201,7 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
     let first = &running.groups[0][0];
     for node in &running.groups[0] {
         for (name, max_bytes) in &case.holds {
-            case.notes(node); // Waits until the node has joined the history.
+            case.memos(node); // Waits until the node has joined the history.
             node.hold_log(name, Position::at(1), *max_bytes)
                 .expect("held");
         }
@@ -212,12 +212,12 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
         }
         if has_timers && round == 1 {
             let next = first.status().applied + 1;
-            case.subscribe_from = Some((next, case.groups[0].notes.len()));
+            case.subscribe_from = Some((next, case.groups[0].memos.len()));
         }
         write_round(case, &running, round);
         if name.starts_with("versions") || name == "changes" {
             let session = ClaimedSession::open(first, 0x4b00 + u64::from(round));
-            case.groups[0].notes.push(session.note());
+            case.groups[0].memos.push(session.memo());
             case.groups[0].claimed.push(session);
         }
         if has_timers {
@@ -232,7 +232,7 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
         for node in running.groups.iter().flatten().filter(|_| round < 2) {
             let id = node.status().id;
             if first.members().list.iter().any(|member| member.id == id) {
-                case.notes(node);
+                case.memos(node);
                 take_snapshot(node);
             }
         }
@@ -246,7 +246,7 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
         }
     }
     if has_timers {
-        let (fired, _) = case.notes(first);
+        let (fired, _) = case.memos(first);
         assert_eq!(fired.len(), 3, "too slow for the timers; try again");
     }
     if case.emits {
@@ -256,11 +256,11 @@ fn write_with_snapshots(case: &mut Case, name: &str, dir: &Path) -> Running {
         case.nodes.retain(|id| *id != 3);
     }
     while name == "direct" && first.status().direct_flushes < 20 {
-        let notes = &mut case.groups[0].notes;
-        assert!(notes.len() < 10_000, "this machine makes no direct writes");
-        let note = format!("short note {}.", notes.len());
-        propose(first, note.as_bytes());
-        notes.push(note);
+        let memos = &mut case.groups[0].memos;
+        assert!(memos.len() < 10_000, "this machine makes no direct writes");
+        let memo = format!("short note {}.", memos.len());
+        propose(first, memo.as_bytes());
+        memos.push(memo);
     }
     running
 }
@@ -288,18 +288,18 @@ fn write_two_versions(case: &mut Case, name: &str, dir: &Path) -> Running {
 
 fn raise_version(group: &mut Group) {
     group.version += 1;
-    group.notes.push(format!("{VERSION}{}", group.version));
+    group.memos.push(format!("{VERSION}{}", group.version));
 }
 
 /// Adds a backup of a state that no node has run.
 fn write_offline_backup(case: &mut Case, mut group: Group, dir: &Path) {
-    group.notes.push("imported".into());
-    let notes = Notes {
-        text: (group.notes.join("\n") + "\n").into(),
+    group.memos.push("imported".into());
+    let memos = Memos {
+        text: (group.memos.join("\n") + "\n").into(),
         newest_version: group.version,
-        ..Notes::default()
+        ..Memos::default()
     };
-    let mut machine = Sessions::new(notes, SessionLimits::default());
+    let mut machine = Sessions::new(memos, SessionLimits::default());
     let mut file = fs::File::create(dir.join("offline.backup")).expect("created");
     let origin = BackupOrigin::new(group.id).index(5_000).term(70);
     write_backup(&mut machine, origin, &mut file).expect("written");
@@ -319,7 +319,7 @@ fn delete_groups(case: &mut Case, running: &mut Running) {
     }
     let (id, generation) = (case.deleted.pop().expect("a group"), 1);
     let group = case.group(host, 1, id).generation(generation);
-    let node = group.start(Notes::default()).expect("the group opens");
+    let node = group.start(Memos::default()).expect("the group opens");
     node.wait_for_leader(DEADLINE).expect("a leader");
     running.groups.push(vec![node]);
     case.groups.push(Group {
@@ -341,9 +341,9 @@ fn set_timers(case: &mut Case, node: &Node) {
     case.ask(node, &format!("timer {key} {SOON_US}"));
     assert_eq!(case.ask(node, &format!("cancel {key}")), 1);
     case.groups[0].timers.push(None);
-    let note = format!("{FIRED}{first}");
+    let memo = format!("{FIRED}{first}");
     Processes::new().until("the timer fires", || {
-        case.notes(node).0.contains(&note).then_some(())
+        case.memos(node).0.contains(&memo).then_some(())
     });
 }
 
@@ -351,7 +351,7 @@ fn set_timers(case: &mut Case, node: &Node) {
 /// changed setting.
 fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
     case.settings = vec!["setting that stays".into(), "setting at first".into()];
-    case.groups[0].notes.clone_from(&case.settings);
+    case.groups[0].memos.clone_from(&case.settings);
     let running = case.start(dir);
     write_round(case, &running, 0);
     let node = &running.groups[0][0];
@@ -363,7 +363,7 @@ fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
     let [before, after] = ["before the poison", "after the poison"];
     propose_run(node, [before, POISON, after].map(Vec::from));
     case.groups[0]
-        .notes
+        .memos
         .extend([before, after].map(String::from));
     skip(running, index, dir);
 
@@ -380,7 +380,7 @@ fn write_and_repair(case: &mut Case, dir: &Path) -> Running {
         let recorded = fs::read(&file).ok()?;
         recorded.ends_with(changed.as_bytes()).then_some(())
     });
-    case.groups[0].notes.push(changed);
+    case.groups[0].memos.push(changed);
     write_round(case, &running, 1);
     running
 }
@@ -440,17 +440,17 @@ fn change_members(case: &Case, nodes: &[Node], round: u32) {
     });
 }
 
-/// Adds a run to each group, and then notes to all at the same time, so that their logs share
+/// Adds a run to each group, and then memos to all at the same time, so that their logs share
 /// flushes.
 fn write_round(case: &mut Case, running: &Running, round: u32) {
     for (at, nodes) in running.groups.iter().enumerate() {
         let id = case.groups[at].id;
-        let notes = [1, 2, 3].map(|part| format!("group {id} round {round} run {part}"));
+        let memos = [1, 2, 3].map(|part| format!("group {id} round {round} run {part}"));
         assert!(propose_run(
             &nodes[0],
-            notes.each_ref().map(|note| case.plain(note))
+            memos.each_ref().map(|memo| case.plain(memo))
         ));
-        case.groups[at].notes.extend(notes);
+        case.groups[at].memos.extend(memos);
     }
     let session = case.sessions.then(|| open_session(&running.groups[0][0]));
     let count = 100 / case.groups.len() as u64;
@@ -458,7 +458,7 @@ fn write_round(case: &mut Case, running: &Running, round: u32) {
         let mut pending = Vec::new();
         for (group, nodes) in case.groups.iter_mut().zip(&running.groups) {
             let padding = ".".repeat(700);
-            let note = format!("group {} round {round} note {sequence} {padding}", group.id);
+            let memo = format!("group {} round {round} note {sequence} {padding}", group.id);
             let mut request = Vec::new();
             if let Some(session) = session {
                 let numbered = Request::Numbered {
@@ -468,8 +468,8 @@ fn write_round(case: &mut Case, running: &Running, round: u32) {
                 };
                 numbered.encode(&mut request);
             }
-            request.extend_from_slice(note.as_bytes());
-            group.notes.push(note);
+            request.extend_from_slice(memo.as_bytes());
+            group.memos.push(memo);
             pending.push((
                 nodes[0].framed().propose(&request).expect("accepted"),
                 request,

@@ -229,7 +229,7 @@ async fn clusters(
 ) -> Result<Vec<Decision>, Failure> {
     // One refusal, such as that of a kind of check, does not keep the instances from being copied.
     let (mut refusal, mut decisions) = (None, Vec::new());
-    let mut note = |written: Result<bool, Failure>| match written {
+    let mut tolerate_refusal = |written: Result<bool, Failure>| match written {
         Err(failure) if !failure.is_temporary() => {
             refusal.get_or_insert(failure);
             Ok(false)
@@ -247,7 +247,8 @@ async fn clusters(
         );
         decisions.push(decision);
         let route = (Method::PUT, "v1/ns/cluster");
-        if decision == Decision::Copy && note(write(servers, route, &names, &cluster.checks).await)?
+        if decision == Decision::Copy
+            && tolerate_refusal(write(servers, route, &names, &cluster.checks).await)?
         {
             merge.agree(Part::Checks(name), &cluster.checks);
         }
@@ -273,7 +274,8 @@ async fn clusters(
                 .chain(present.map(|_| Method::PATCH))
             {
                 let route = (method, "v1/ns/instance");
-                is_written &= note(write(servers, route, &names, &instance.parameters).await)?;
+                is_written &=
+                    tolerate_refusal(write(servers, route, &names, &instance.parameters).await)?;
             }
             if is_written {
                 merge.agree(Part::Instance(name, address), instance);

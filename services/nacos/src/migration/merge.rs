@@ -1,20 +1,22 @@
 //! The three-way merge by which a repeated import keeps the changes at the target.
 //!
 //! An item is a namespace, a configuration or a service, and consists of parts that are copied one
-//! by one. The *base* of a part is its checksum when both servers last agreed on it. A note at the
-//! target has the bases of an item, so no clock is compared, and the import can run anywhere.
+//! by one. The *base* of a part is its checksum when both servers last agreed on it. An import
+//! record at the target has the bases of an item, so no clock is compared, and the import can run
+//! anywhere.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 use super::client::Failure;
-use super::notes;
+use super::import_records;
 use super::reader::Servers;
 use super::records::{Name, Namespace, Service, Settings};
 use crate::digest::hash;
 
-/// Later releases read the notes, so the variants of this type and the next keep their positions.
+/// Later releases read the import records, so the variants of this type and the next keep their
+/// positions.
 #[derive(Clone, Copy, Serialize)]
 pub(super) enum Item<'a> {
     Namespace,
@@ -59,8 +61,8 @@ impl<'a> Merge<'a> {
         namespace: &Namespace,
         item: Item<'_>,
     ) -> Result<Self, Failure> {
-        let key = notes::key_of_item(hash(&(&namespace.id, item)));
-        let bases = notes::read_bases(&servers.target.client, &key).await?;
+        let key = import_records::key_of_item(hash(&(&namespace.id, item)));
+        let bases = import_records::read_bases(&servers.target.client, &key).await?;
         Ok(Self {
             servers,
             key,
@@ -129,7 +131,8 @@ impl<'a> Merge<'a> {
     /// Stores the bases. If the import ends before that, the next one finds the copied parts equal.
     pub(super) async fn save(self) -> Result<(), Failure> {
         if self.has_changed {
-            notes::write_bases(&self.servers.target.client, &self.key, &self.bases).await?;
+            import_records::write_bases(&self.servers.target.client, &self.key, &self.bases)
+                .await?;
         }
         Ok(())
     }

@@ -7,8 +7,8 @@
 mod client;
 mod compare;
 mod copy;
+mod import_records;
 mod merge;
-mod notes;
 mod reader;
 mod records;
 mod report;
@@ -115,11 +115,11 @@ async fn run(options: &ImportOptions, report: &mut Report<'_>) -> Result<(), Str
         }
     }
     if !options.check {
-        notes::begin(&target.client).await?;
+        import_records::begin(&target.client).await?;
         for namespace in &namespaces {
             copy::namespace(&servers, namespace, &present, report).await?;
         }
-        notes::finish(&target.client).await?;
+        import_records::finish(&target.client).await?;
     }
     let present = target.namespaces().await?;
     for namespace in &namespaces {

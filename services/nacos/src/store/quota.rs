@@ -100,7 +100,7 @@ impl State {
     }
 }
 
-/// Removals are unlimited, although some leave a short note. So are the decisions of the leader,
+/// Removals are unlimited, although some leave a short record. So are the decisions of the leader,
 /// and the changes that an administrator needs to log in.
 fn allowance(change: &Change) -> Allowance {
     use naming::Change as Naming;

@@ -29,8 +29,8 @@ pub(super) fn take(options: &mut Options, setup: &mut Setup) -> Result<(), Strin
         "yes" => setup.settings.auth.skips_acl = true,
         "no" | "false" => {}
         other => {
-            let note = format!("skipACL={other} (only `yes` turns it on)");
-            setup.config.ignored.push(note);
+            let remark = format!("skipACL={other} (only `yes` turns it on)");
+            setup.config.ignored.push(remark);
         }
     }
     Ok(())
@@ -231,8 +231,8 @@ fn take_for_peers(options: &mut Options, setup: &mut Setup) -> Result<(), String
         if suites.fit(Versions::Only13) {
             setup.settings.tls.peer_suites = suites;
         } else {
-            let note = "ssl.quorum.ciphersuites (it names no suite of TLS 1.3, which peers use)";
-            setup.config.ignored.push(note.into());
+            let remark = "ssl.quorum.ciphersuites (it names no suite of TLS 1.3, which peers use)";
+            setup.config.ignored.push(remark.into());
         }
         setup.settings.tls.verified_hosts = verified_hosts(options)?;
         setup.settings.tls.peer_mode = is_unified.then_some(mode);

@@ -50,9 +50,9 @@ pub(super) fn check(found: &Found, setup: &mut Setup) -> Result<(), String> {
         }
         if letters(name).ends_with("requireclientauthscheme") {
             // Images write it, and their clients without a login work with ZooKeeper.
-            let note =
+            let remark =
                 "ZooKeeper ignores it too; sessionRequireClientSASLAuth=true demands a login";
-            setup.config.ignored.push(format!("{name} ({note})"));
+            setup.config.ignored.push(format!("{name} ({remark})"));
         } else if !setup.config.ignored.contains(name) {
             setup.config.ignored.push(name.clone());
         }

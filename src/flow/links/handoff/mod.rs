@@ -60,8 +60,8 @@ pub(crate) struct Capture {
     pub(crate) purpose: Purpose,
     /// Has to end before the snapshot counts.
     pub(crate) flush: Option<Arc<SharedFlush>>,
-    /// Makes the notes of the entries durable, which a start will not apply again.
-    pub(crate) notes: Option<FeedFlush>,
+    /// Makes the feed records of the entries durable, which a start will not apply again.
+    pub(crate) feed_records: Option<FeedFlush>,
     /// `None`: the snapshot only marks a checkpoint.
     pub(crate) state: Option<(Preamble, CapturedState)>,
     /// The checkpoint gets no mark, so the log stays: no snapshot could replace it for a peer.

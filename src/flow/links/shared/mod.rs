@@ -236,22 +236,27 @@ impl Shared {
         self.report.slow_calls.took(call, index, times, self.ids());
     }
 
-    /// Makes notes durable. If the disk fails, the group stops: a second flush may succeed although
-    /// the system has dropped the data, and the next start writes the notes again.
-    pub(crate) fn flush_notes(&self, notes: Option<FeedFlush>) -> Result<(), StorageError> {
+    /// Makes feed records durable. If the disk fails, the group stops: a second flush may succeed
+    /// although the system has dropped the data, and the next start writes the feed records again.
+    pub(crate) fn flush_feed_records(
+        &self,
+        feed_records: Option<FeedFlush>,
+    ) -> Result<(), StorageError> {
         // The stages may take a further turn after such a failure.
-        if let Some(Fault::Storage(error)) = self.fault().filter(|_| notes.is_some()) {
+        if let Some(Fault::Storage(error)) = self.fault().filter(|_| feed_records.is_some()) {
             return Err(error.clone());
         }
-        notes.map_or(Ok(()), FeedFlush::run).inspect_err(|error| {
-            if !error.is_exhausted() {
-                self.fail(Fault::Storage(error.clone()));
-            }
-        })
+        feed_records
+            .map_or(Ok(()), FeedFlush::run)
+            .inspect_err(|error| {
+                if !error.is_exhausted() {
+                    self.fail(Fault::Storage(error.clone()));
+                }
+            })
     }
 
-    /// Reports notes that are damaged or missing on the disk.
-    pub(crate) fn report_lost_notes(&self, what: String) {
+    /// Reports feed records that are damaged or missing on the disk.
+    pub(crate) fn report_lost_feed_records(&self, what: String) {
         let (node, group) = self.ids();
         tracing::error!(
             node,

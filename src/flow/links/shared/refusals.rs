@@ -151,8 +151,8 @@ mod tests {
         let warns = |(reason, warn_after)| {
             refusals.note(0, status(2, reason), Lifetime::Member, warn_after)
         };
-        let notes = [("a", None), ("a", Some(0)), ("a", Some(0)), ("b", Some(0))];
-        assert_eq!(notes.map(warns), [false, true, false, true]);
+        let refused = [("a", None), ("a", Some(0)), ("a", Some(0)), ("b", Some(0))];
+        assert_eq!(refused.map(warns), [false, true, false, true]);
         refusals.clear(NodeId(2));
         let in_turns = ["a", "b", "a", "b"].map(|reason| (reason, Some(2)));
         assert_eq!(in_turns.map(warns), [false, false, true, false]);

@@ -1,5 +1,5 @@
-//! The state that the stages share with the subscriptions (`feed/subscription`): the notes of
-//! applied entries, the holds on the log, and the wakers.
+//! The state that the stages share with the subscriptions (`feed/subscription`): the feed records
+//! of applied entries, the holds on the log, and the wakers.
 //!
 //! Invariant: a stage only tries the locks, as `node/tests/locks.rs` checks. A subscriber that has
 //! the lock of the wakers calls the wakers in the stage's place. While a subscriber has the lock of
@@ -18,7 +18,7 @@ use crate::util::sparse::Sparse;
 
 #[derive(Debug)]
 pub(crate) struct Subscribers {
-    pub(crate) notes: Arc<FeedFiles>,
+    pub(crate) feed_records: Arc<FeedFiles>,
     /// The first entry that this process applies. An earlier release may have applied the preceding
     /// entries.
     pub(crate) first_applied: Index,
@@ -68,9 +68,9 @@ pub(crate) struct Hold {
 
 impl Subscribers {
     /// `applied`: the last entry in the state at the start.
-    pub(crate) fn new(applied: Index, notes: Arc<FeedFiles>, holds: &[StoredHold]) -> Self {
+    pub(crate) fn new(applied: Index, feed_records: Arc<FeedFiles>, holds: &[StoredHold]) -> Self {
         Self {
-            notes,
+            feed_records,
             first_applied: applied + 1,
             is_awaited: AtomicBool::new(false),
             is_wake_owed: AtomicBool::new(false),

@@ -158,7 +158,7 @@ fn take<D: Dir>(space: &Space<D>, capture: &mut Capture) -> io::Result<Option<Sn
         return Err(io::Error::other(error));
     }
     shared
-        .flush_notes(capture.notes.take())
+        .flush_feed_records(capture.feed_records.take())
         .map_err(io::Error::other)?;
     if capture.keeps_log {
         return Ok(None);

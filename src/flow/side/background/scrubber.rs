@@ -1,5 +1,5 @@
-//! The scrubber: reads log, snapshots and notes from the disk again, slowly, to find damage before
-//! the data is needed.
+//! The scrubber: reads log, snapshots and feed records from the disk again, slowly, to find damage
+//! before the data is needed.
 //!
 //! A damaged record of the log was mostly applied long ago, and applied records are the same on
 //! every node. So the scrubber fetches the record from a peer and rewrites it in place
@@ -8,14 +8,14 @@
 //! snapshot supersedes it: the background worker requests one and then compacts the log. Without
 //! snapshots the next pass asks the peers again, and a restarted node begins a loss recovery.
 //!
-//! A damaged snapshot is set aside and replaced by a new one. Damaged notes of the feed are only
+//! A damaged snapshot is set aside and replaced by a new one. Damaged feed records are only
 //! reported: subscribers get them from another node.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use storage::feed::NotesCheck;
+use storage::feed::FeedCheck;
 use storage::medium::budget::{PIECE_BYTES, Throttle};
 use storage::scrub::Scrub;
 use storage::scrub::record_repair::{RecordRepair, RepairError, RepairedRecords};
@@ -68,7 +68,7 @@ struct Repair<D: Dir> {
 #[derive(Default)]
 struct Unread {
     snapshots: Vec<SnapshotId>,
-    notes: Option<NotesCheck>,
+    feed_records: Option<FeedCheck>,
 }
 
 pub(super) struct Scrubber<D: Dir> {
@@ -198,7 +198,7 @@ impl<D: Dir> Scrubber<D> {
         if step.finished {
             self.unread = Some(Box::new(Unread {
                 snapshots: self.snapshots.list(),
-                notes: NotesCheck::begin(&shared.subscribers.notes),
+                feed_records: FeedCheck::begin(&shared.subscribers.feed_records),
             }));
             if let Some(findings) = &mut self.findings {
                 findings.end_pass();
@@ -306,21 +306,21 @@ impl<D: Dir> Scrubber<D> {
         ScrubEvent::Damaged(Damage { upto, what })
     }
 
-    /// Reads a piece of the notes. The pass ends with their last one.
-    fn read_notes(&mut self, now_us: u64, shared: &Shared) {
-        let (files, mut bytes) = (&shared.subscribers.notes, 0);
-        let check = &mut self.unread.get_or_insert_default().notes;
-        while let Some(notes) = check.as_mut().filter(|it| !it.is_finished()) {
+    /// Reads a piece of the feed records. The pass ends with their last one.
+    fn read_feed_records(&mut self, now_us: u64, shared: &Shared) {
+        let (files, mut bytes) = (&shared.subscribers.feed_records, 0);
+        let check = &mut self.unread.get_or_insert_default().feed_records;
+        while let Some(feed_records) = check.as_mut().filter(|it| !it.is_finished()) {
             if bytes >= PIECE_BYTES as u64 {
                 self.due_us =
                     now_us.saturating_add(shared.host.budgets.scrubbing.spend(now_us, bytes));
                 return;
             }
-            match notes.step(files, shared.watermarks.first.get()) {
+            match feed_records.step(files, shared.watermarks.first.get()) {
                 Ok(step) => {
                     bytes += step.bytes;
                     if let Some(what) = step.lost {
-                        shared.report_lost_notes(what);
+                        shared.report_lost_feed_records(what);
                     }
                 }
                 Err(error) => {
@@ -336,7 +336,7 @@ impl<D: Dir> Scrubber<D> {
 
     fn read_snapshot(&mut self, now_us: u64, shared: &Shared) -> Option<Damage> {
         let Some(id) = self.unread.as_mut().and_then(|it| it.snapshots.pop()) else {
-            self.read_notes(now_us, shared);
+            self.read_feed_records(now_us, shared);
             return None;
         };
         let error = verify(&self.snapshots, id, shared, |_| ()).err()?;

@@ -106,7 +106,7 @@ impl<D: Dir> BackgroundWorker<D> {
         if self.check_due_us <= now_us {
             self.check(now_us);
         }
-        self.remove_old_notes();
+        self.remove_old_feed_records();
         self.scrubber.report_damage(&self.shared);
         if self.scrubber.reads_snapshot(now_us) {
             0
@@ -200,10 +200,10 @@ impl<D: Dir> BackgroundWorker<D> {
             || self.clocks.is_due()
     }
 
-    /// Removes the notes of the entries that the log has dropped.
-    fn remove_old_notes(&self) {
+    /// Removes the feed records of the entries that the log has dropped.
+    fn remove_old_feed_records(&self) {
         let first = self.shared.watermarks.first.get();
-        if let Err(error) = self.shared.subscribers.notes.remove_before(first) {
+        if let Err(error) = self.shared.subscribers.feed_records.remove_before(first) {
             let (node, group) = self.shared.ids();
             tracing::warn!(node, group, "old files of the feed not removed: {error}");
         }

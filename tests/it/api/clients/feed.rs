@@ -177,13 +177,13 @@ fn the_outputs_of_one_entry_may_be_longer_than_a_reply_and_are_read_once() {
     let client = service.client();
     outcome(client.propose(b"+")).expect("applied");
     let (mut feed, mut numbers) = (client.subscribe_at(Position::at(1)), Vec::new());
-    let notes = crate::api::feed::folder(&service.places);
-    assert!(notes.exists());
+    let feed_records = crate::api::feed::folder(&service.places);
+    assert!(feed_records.exists());
     while numbers.len() < 5 {
         let batch = feed.wait(DEADLINE).expect("no error").expect("a batch");
         // The further replies need no file.
-        if notes.exists() {
-            std::fs::remove_dir_all(&notes).expect("removed");
+        if feed_records.exists() {
+            std::fs::remove_dir_all(&feed_records).expect("removed");
         }
         numbers.extend(batch.items().filter_map(|item| match item.event {
             FeedEvent::Output(output) => Some(output[0]),

@@ -1,11 +1,11 @@
-//! Writes notes for the subscribers: facts about applied entries that the log lacks, such as
+//! Writes feed records for the subscribers: facts about applied entries that the log lacks, such as
 //! outputs (`storage/src/feed`).
 //!
-//! Invariants: an entry's notes are written before the entry is published as applied (asserted in
-//! `mod.rs`), and durable before a snapshot or checkpoint that contains the entry (checked across
-//! power cuts by `sim/subscriber.rs`). So the stage *waits for its notes* while the disk refuses
-//! the write: the stage applies nothing further, and captures no snapshot. If the process ends
-//! meanwhile, the next process applies these entries again.
+//! Invariants: an entry's feed records are written before the entry is published as applied
+//! (asserted in `mod.rs`), and durable before a snapshot or checkpoint that contains the entry
+//! (checked across power cuts by `sim/subscriber.rs`). So the stage *waits for its feed records*
+//! while the disk refuses the write: the stage applies nothing further, and captures no snapshot.
+//! If the process ends meanwhile, the next process applies these entries again.
 
 use storage::log_limiter::LogLimiter;
 use storage::{Reader, StorageError};
@@ -20,12 +20,12 @@ const RETRY_US: u64 = 50_000;
 /// After so many failures, five seconds, a full disk is not expected to get free space by itself.
 const FAILURES_UNTIL_COMPACTION: u64 = 100;
 
-pub(super) struct Notes {
+pub(super) struct FeedRecordWriter {
     /// Made at the first failure, which most groups never have.
     wait: Option<Box<Wait>>,
 }
 
-/// The wait for notes that the disk has refused.
+/// The wait for feed records that the disk has refused.
 #[derive(Default)]
 struct Wait {
     /// `None` while the stage does not wait.
@@ -34,13 +34,14 @@ struct Wait {
     log_limiter: LogLimiter,
 }
 
-impl Notes {
-    /// Writes the notes that the start has found in the stored changes.
+impl FeedRecordWriter {
+    /// Writes the feed records that the start has found in the stored changes.
     pub(super) fn resume(shared: &Shared, state: &mut State) -> Self {
         if let Some(what) = state.effects_mut().feed.take_loss() {
-            shared.report_lost_notes(what);
+            shared.report_lost_feed_records(what);
         }
-        let has_failed = state.effects().feed.has_notes() && state.write_notes().is_err();
+        let has_failed =
+            state.effects().feed.has_feed_records() && state.write_feed_records().is_err();
         let mut wait = has_failed.then(Box::<Wait>::default);
         if let Some(wait) = &mut wait {
             wait.retry_us = Some(0);
@@ -48,7 +49,7 @@ impl Notes {
         Self { wait }
     }
 
-    /// Whether the stage waits for its notes.
+    /// Whether the stage waits for its feed records.
     pub(super) fn are_refused(&self) -> bool {
         self.retry_us().is_some()
     }
@@ -57,7 +58,7 @@ impl Notes {
         self.wait.as_ref()?.retry_us
     }
 
-    /// The notes are written, or a snapshot has replaced their entries.
+    /// The feed records are written, or a snapshot has replaced their entries.
     pub(super) fn end_wait(&mut self) {
         if let Some(wait) = &mut self.wait {
             wait.retry_us = None;
@@ -65,7 +66,8 @@ impl Notes {
         }
     }
 
-    /// Writes the notes up to the last applied entry. Returns false if the stage has to wait.
+    /// Writes the feed records up to the last applied entry. Returns false if the stage has to
+    /// wait.
     #[inline(never)]
     pub(super) fn write_or_wait(
         &mut self,
@@ -77,7 +79,7 @@ impl Notes {
         if self.retry_us().is_some_and(|retry_us| now_us < retry_us) {
             return Ok(false);
         }
-        match state.write_notes() {
+        match state.write_feed_records() {
             Ok(()) => self.end_wait(),
             Err(error) => self.count_failure(shared, state.reader(), &error, now_us),
         }
@@ -90,7 +92,7 @@ impl Notes {
         wait.retry_us = Some(now_us + RETRY_US);
         wait.failures += 1;
         // That compaction overrides the holds, and would lose other outputs in place of these
-        // notes.
+        // feed records.
         if wait.failures.is_multiple_of(FAILURES_UNTIL_COMPACTION)
             && error.is_disk_full()
             && !is_log_held(shared, log)
@@ -117,12 +119,12 @@ fn is_log_held(shared: &Shared, log: &Reader) -> bool {
     held.is_some_and(|held| held < snapshot)
 }
 
-/// Writes the notes for a snapshot, and logs a failure. With `flushes` the notes
+/// Writes the feed records for a snapshot, and logs a failure. With `flushes` the feed records
 /// become durable on this thread: a state machine may make a checkpoint durable at once.
 pub(super) fn save(shared: &Shared, state: &mut State, flushes: bool) -> Result<(), StorageError> {
-    let mut saved = state.write_notes();
+    let mut saved = state.write_feed_records();
     if saved.is_ok() && flushes {
-        saved = shared.flush_notes(state.effects_mut().feed.take_flush());
+        saved = shared.flush_feed_records(state.effects_mut().feed.take_flush());
     }
     saved.inspect_err(|error| {
         let ((node, group), index) = (shared.ids(), state.applied());

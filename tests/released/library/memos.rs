@@ -3,13 +3,13 @@
 //!
 //! | command | effect | reply |
 //! |---|---|---|
-//! | `timer KEY DELAY_US` | sets a timer, which later adds the note `fired KEY` | when it is due |
+//! | `timer KEY DELAY_US` | sets a timer, which later adds the memo `fired KEY` | when it is due |
 //! | `cancel KEY` | cancels it | 1 if it was pending |
 //! | `time` | none | the log time |
 //! | `poison` | `apply` fails, as it does when the timer [`POISON_TIMER`] fires | |
-//! | any other | is a note | the length of all notes |
+//! | any other | is a memo | the length of all memos |
 //!
-//! An upgrade of the commands adds the note `version N`.
+//! An upgrade of the commands adds the memo `version N`.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -25,10 +25,10 @@ pub(super) const POISON: &str = "poison";
 pub(super) const POISON_TIMER: u64 = 1_000;
 
 #[derive(Clone, Default)]
-pub(super) struct Notes {
-    /// A line for each note.
+pub(super) struct Memos {
+    /// A line for each memo.
     pub(super) text: Vec<u8>,
-    /// Each becomes a note when it takes effect.
+    /// Each becomes a memo when it takes effect.
     pub(super) settings: Vec<String>,
     /// For a state on disk: the file with the last checkpoint and its text, in JSON.
     pub(super) file: Option<PathBuf>,
@@ -62,19 +62,19 @@ fn changes_file(file: &Path) -> PathBuf {
     file.with_extension("changes")
 }
 
-impl Notes {
+impl Memos {
     fn file(&self) -> &Path {
         self.file.as_ref().expect("a state on disk")
     }
 
-    fn add(&mut self, note: &str) -> u64 {
-        self.text.extend_from_slice(note.as_bytes());
+    fn add(&mut self, memo: &str) -> u64 {
+        self.text.extend_from_slice(memo.as_bytes());
         self.text.push(b'\n');
         self.text.len() as u64
     }
 }
 
-impl StateMachine for Notes {
+impl StateMachine for Memos {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         let number = |word: &str| word.parse::<u64>().map_err(io::Error::other);
         while let Some((entry, _)) = batch.next() {
@@ -147,7 +147,7 @@ impl StateMachine for Notes {
 }
 
 /// The process is killed only between two saves, so the files need no flush.
-impl DurableState for Notes {
+impl DurableState for Memos {
     fn save_checkpoint(&mut self, checkpoint: Checkpoint) -> io::Result<Option<CheckpointFlush>> {
         let saved = serde_json::to_vec(&(checkpoint.to_bytes(), &self.text))?;
         fs::write(self.file(), saved)?;

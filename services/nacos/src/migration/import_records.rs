@@ -1,4 +1,4 @@
-//! The notes that imports keep at the target, as data of `ns/raft/datum`.
+//! The import records that imports keep at the target, as data of `ns/raft/datum`.
 
 use std::collections::BTreeMap;
 
@@ -28,11 +28,12 @@ pub(super) fn key_of_item(hash: u64) -> String {
     format!("{KEY}.{hash:016x}")
 }
 
-/// Reads the bases of an item (`merge.rs`). The note is one text, with `PART:CHECKSUM` for each.
+/// Reads the bases of an item (`merge.rs`). The import record is one text, with `PART:CHECKSUM` for
+/// each.
 pub(super) async fn read_bases(target: &Client, key: &str) -> Result<BTreeMap<u64, u64>, Failure> {
-    let note = read(target, key).await?;
+    let import_record = read(target, key).await?;
     let number = |text| u64::from_str_radix(text, 16).ok();
-    let pairs = note.as_str().unwrap_or_default().split(' ');
+    let pairs = import_record.as_str().unwrap_or_default().split(' ');
     let pairs = pairs.filter_map(|pair| pair.split_once(':'));
     Ok(pairs
         .filter_map(|(part, sum)| number(part).zip(number(sum)))
@@ -48,7 +49,7 @@ pub(super) async fn write_bases(
     write(target, key, &format!(r#""{}""#, pairs.join(" "))).await
 }
 
-/// `null` if there is no such note.
+/// `null` if there is no such import record.
 async fn read(target: &Client, key: &str) -> Result<Value, Failure> {
     let data = target.get(PATH, &[("keys", key)]).await?;
     Ok(data[0]["value"].clone())
