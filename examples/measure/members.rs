@@ -18,7 +18,7 @@ use crate::figures::{Figures, Goal};
 const MEMBERS: usize = 3;
 const NODES: usize = 5;
 /// Commands are counted towards a change for this long after it.
-const SETTLED: Duration = Duration::from_millis(100);
+const AFTERMATH: Duration = Duration::from_millis(100);
 /// The longest waits are compared between times of this length, with a change of the leader and
 /// without.
 const WINDOW: Duration = Duration::from_millis(300);
@@ -100,7 +100,7 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
         let added = Instant::now();
         group.change(|list| list.retain(|member| member.id != id(removed)))?;
         let shrunk = Instant::now();
-        std::thread::sleep(SETTLED);
+        std::thread::sleep(AFTERMATH);
         catch_up(waiting[1])?;
         load.enter(3);
         group.change(|list| {
@@ -109,9 +109,9 @@ fn changes(group: &mut Group, rate: u64, args: &Args, figures: &mut Figures) -> 
         })?;
         figures.note("a node is added, and votes, after", "ms", ms(added - begin));
         figures.note("a member is removed after", "ms", ms(shrunk - added));
-        let took = shrunk.elapsed().saturating_sub(SETTLED);
+        let took = shrunk.elapsed().saturating_sub(AFTERMATH);
         figures.note("a member is replaced after", "ms", ms(took));
-        std::thread::sleep(SETTLED);
+        std::thread::sleep(AFTERMATH);
         load.enter(ASIDE);
         group.wipe(removed)?;
         group.wipe(replaced)?;

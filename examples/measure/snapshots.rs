@@ -29,7 +29,7 @@ const BLOCK: usize = 1 << 20;
 /// Minimum duration of the undisturbed writes.
 const QUIET: Duration = Duration::from_secs(2);
 /// The time that the disk gets after other work, such as freeing a file.
-const SETTLE: Duration = Duration::from_secs(1);
+const DISK_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -306,11 +306,11 @@ impl Bench<'_> {
 
         let load = ConstantRateLoad::begin(self.leader(), self.rate, 16, PHASES);
         // Waits until earlier files are written back and the load has reached its rate.
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(DISK_PAUSE);
         load.enter(Activity::Undisturbed as usize);
         std::thread::sleep(QUIET);
         load.enter(Activity::Other as usize);
-        std::thread::sleep(SETTLE / 4);
+        std::thread::sleep(DISK_PAUSE / 4);
         load.enter(Activity::PlainFile as usize);
         let during_writes = self.speed(self.write_plain_file()?);
         self.figures.note(
@@ -323,7 +323,7 @@ impl Bench<'_> {
             load.enter(Activity::Other as usize);
             // So that the snapshot makes a complete segment obsolete.
             fill_log(&self.cluster, self.leader, 2 * SEGMENT_BYTES)?;
-            std::thread::sleep(SETTLE);
+            std::thread::sleep(DISK_PAUSE);
             load.enter(Activity::Taking as usize);
             self.take(Some(&load), disk)?;
         }
@@ -375,7 +375,7 @@ impl Bench<'_> {
         until("compaction of the leader's log", || {
             self.leader().status().first > self.follower_last + 1
         })?;
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(DISK_PAUSE);
         self.start(2)?;
         let follower = self.cluster.node(2).clone();
         until("snapshot on its way", || {
@@ -428,9 +428,9 @@ impl Bench<'_> {
     fn catch_up(&mut self, backlog: u64, rate: u64) -> Result<(), String> {
         fill_log(&self.cluster, self.leader, backlog)?;
         let load = ConstantRateLoad::begin(self.leader(), rate, 16, PHASES);
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(DISK_PAUSE);
         load.enter(Activity::Undisturbed as usize);
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(DISK_PAUSE);
         load.enter(Activity::Other as usize);
         self.start(2)?;
         let follower = self.cluster.node(2).clone();
@@ -463,7 +463,7 @@ impl Bench<'_> {
         let disk = self.speed(self.write_plain_file()?);
         for _ in 0..2 {
             fill_log(&self.cluster, self.leader, 2 * SEGMENT_BYTES)?;
-            std::thread::sleep(SETTLE / 2);
+            std::thread::sleep(DISK_PAUSE / 2);
             self.take(None, disk)?;
         }
         self.install(None, disk)

@@ -46,8 +46,8 @@ impl Model {
             2 => _ = log.wait_flush()?,
             3 => self.truncate(log, input.below(6) as u64)?,
             4 => self.vote(log)?,
-            5 => log.settle()?,
-            6 => _ = log.start_settle()?,
+            5 => log.sync_idle()?,
+            6 => _ = log.start_idle_sync()?,
             _ => {
                 self.append(log, input)?;
                 flush(log)?;

@@ -111,7 +111,7 @@ impl Scenario {
             }
             5 | 6 => self.flush(),
             7 => {
-                self.log.settle().expect("no I/O error");
+                self.log.sync_idle().expect("no I/O error");
                 if !self.log.is_dirty() {
                     self.marked = self.log.durable();
                     self.unflushed_marker = self.marked;
@@ -471,11 +471,11 @@ fn check_recovered(
 fn check_reopened(memory: &Memory, records: &[(u64, u64)]) {
     let (mut log, found) = open(memory).expect("a repaired log opens");
     assert_eq!(read_records(&log, found.first_index), records);
-    let settled = found.decisions.iter().all(|decision| {
+    let is_unchanged = found.decisions.iter().all(|decision| {
         let unchanged = matches!(decision.action, Action::Keep);
         unchanged || matches!(decision.found, Found::Spare)
     });
-    assert!(settled, "{:?}", found.decisions);
+    assert!(is_unchanged, "{:?}", found.decisions);
     let term = records.last().map_or(found.prev_term, |record| record.1);
     let term = term.max(1);
     let mut batch = Vec::new();
@@ -488,7 +488,7 @@ fn check_reopened(memory: &Memory, records: &[(u64, u64)]) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    // Steps. An append takes a count and a length; flush and settle take nothing.
+    // Steps. An append takes a count and a length; a flush and an idle sync take nothing.
     let three_segments = [
         12, 0, 4, 4, 5, 0, 4, 4, 5, 7, 0, 4, 4, 5, 0, 4, 4, 5, 0, 4, 4, 5, 0, 1, 2,
     ];

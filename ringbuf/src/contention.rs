@@ -87,7 +87,7 @@ impl Pause {
             self.length_us.store(length_us, Ordering::Relaxed);
             self.until_us.store(now_us + length_us, Ordering::Relaxed);
         }
-        // A pause settles the account, so that one long stall causes no second pause.
+        // A pause clears the account, so that one long stall causes no second pause.
         let lost_us = if self.lasts(now_us) { 0 } else { lost_us };
         let at_us = now_us;
         Loss { lost_us, at_us }

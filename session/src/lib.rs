@@ -56,8 +56,8 @@
 //! | [`Answer::Malformed`], [`Answer::NotOwner`] | No. | Fix the client. |
 //! | none in time | Unknown, until a later command carries an `acked_below` above its number. From then on it is never applied. | Retry, or give up. |
 //!
-//! - **No number below `acked_below` is ever applied.** A client that gives up on a command settles
-//!   it by raising `acked_below` past its number ([`SequenceTracker::ack`]).
+//! - **No number below `acked_below` is ever applied.** A client that gives up on a command ends it
+//!   by raising `acked_below` past its number ([`SequenceTracker::ack`]).
 //! - **An evicted session is never reopened.** Its id follows from the log index at which it was
 //!   opened, and no other session gets it. Later commands are answered `Expired`, never applied as
 //!   if they were new.

@@ -236,7 +236,7 @@ impl<T: HasGroup> Builder<T> {
     ///
     /// Default: `on` or `off` in the environment variable `RINGRAFT_BATCH_PAUSE`; without it, on.
     ///
-    /// The pause takes a few seconds of load to settle. It ends about 2 s after a neighbour's
+    /// The pause takes a few seconds of load to converge. It ends about 2 s after a neighbour's
     /// burst, and within 10 s after a lasting quota.
     pub fn batch_pause(mut self, is_allowed: bool) -> Self {
         self.config.group.batch_pause = Some(is_allowed);

@@ -74,7 +74,7 @@ impl Trio {
         };
         trio.now_us = trio.cores[0].next_deadline();
         trio.cores[0].tick(trio.now_us, &Fixed);
-        trio.settle();
+        trio.run_until_idle();
         assert!(trio.cores[0].is_leader(), "no other core campaigns");
         trio
     }
@@ -86,7 +86,7 @@ impl Trio {
             .propose(self.now_us, count, count * 72, &Fixed)
             .expect("it leads");
         self.disk(self.leader, proposed.write);
-        self.settle();
+        self.run_until_idle();
         proposed.last
     }
 
@@ -99,7 +99,7 @@ impl Trio {
         self.cores[at].persisted(self.now_us, write, &Fixed);
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             for at in 0..self.cores.len() {
                 while let Some(output) = self.cores[at].pop_output() {

@@ -95,7 +95,7 @@ impl DesiredMembers {
     }
 
     /// Ends the request if the committed `members` match the list.
-    pub(crate) fn settle(&mut self, members: &Membership) {
+    pub(crate) fn end_if_committed(&mut self, members: &Membership) {
         assert!(!members.joint, "a change to {members:?} is in progress");
         if self.is_pending && is_as_listed(members, &self.list) {
             (self.is_pending, self.is_unsaved) = (false, true);
@@ -188,14 +188,14 @@ pub(super) mod tests {
     fn a_desired_lasts_through_restarts_until_the_members_are_as_listed() {
         let mut desired = restarted_with("1 2 4");
         desired.follow(members(5, "1 2 3 4?"), true);
-        desired.settle(&members(5, "1 2 3 4?"));
+        desired.end_if_committed(&members(5, "1 2 3 4?"));
         let restart = |desired: &mut DesiredMembers, log| {
             DesiredMembers::at_start(desired.list.clone(), desired.take_unsaved(), log)
         };
         let mut desired = restart(&mut desired, members(5, "1 2 3 4?"));
         assert!(desired.is_pending() && desired.clone().take_unsaved().is_none());
         desired.follow(members(8, "1 2 4"), true);
-        desired.settle(&members(8, "1 2 4"));
+        desired.end_if_committed(&members(8, "1 2 4"));
         assert!(!restart(&mut desired, members(9, "1 2")).is_pending());
     }
 

@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn a_settled_group_stops_for_nothing_but_a_reset_at_a_recorded_address() {
+    fn an_established_group_stops_for_nothing_but_a_reset_at_a_recorded_address() {
         let all = [
             Relation::Unknown,
             Relation::Elsewhere,
@@ -611,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_stops_because_its_group_is_not_settled() {
+    fn only_a_leader_stops_because_its_group_is_not_established() {
         type Change = fn(&mut Meeting);
         let cases: [(Relation, Change, Cause); 3] = [
             (
@@ -632,13 +632,14 @@ mod tests {
             |it| it.ancestry = Ancestry::Ancestor,
             |it| (it.is_same_cluster, it.own.is_named, it.other.is_named) = (false, true, true),
         ];
-        for (own, unsettle, cause) in cases {
+        for (own, make_unestablished, cause) in cases {
             assert_eq!(
-                decision(own, Relation::VoterRecord, unsettle),
+                decision(own, Relation::VoterRecord, make_unestablished),
                 Some(Decision::Stop(cause))
             );
             for change in harmless {
-                let both = |it: &mut Meeting| [unsettle, change].iter().for_each(|one| one(it));
+                let both =
+                    |it: &mut Meeting| [make_unestablished, change].iter().for_each(|one| one(it));
                 assert_eq!(
                     decision(own, Relation::VoterRecord, both),
                     None,

@@ -16,8 +16,8 @@
 //! # Lost vote
 //!
 //! If term and vote are lost too, the node may have voted, and acknowledged entries, in terms that
-//! it does not know. Until the vote is settled the node replies to nothing, since a reply to an old
-//! leader could contradict a promise to a newer leader:
+//! it does not know. Until the vote is resolved the node replies to nothing, since a reply to an
+//! old leader could contradict a promise to a newer leader:
 //!
 //! 1. The node asks every other voter, not only a majority, for its term, and repeats the request.
 //! 2. A peer that got this node's vote or acknowledgement in some term was in that term, and terms
@@ -50,7 +50,7 @@
 //! promised:
 //!
 //! - *Votes*: steps 1 to 3.
-//! - *Acknowledgements* were of terms up to the settled term, since their receivers were in those
+//! - *Acknowledgements* were of terms up to the resolved term, since their receivers were in those
 //!   terms. The vote floor is (that term, `u64::MAX`), no lower than the log that the node had. So
 //!   the argument for leader completeness (thesis §3.6.3) applies to the node's vote as before: a
 //!   candidate that gets the vote has an entry of a later term, and with that entry everything that
@@ -62,14 +62,14 @@
 //!   contains (`lease.rs`). By then a lease that the previous process granted has expired.
 //! - *Confirmations of reads*: a reply says that the sender had not voted in a later term before.
 //!   The sender's later votes come after the read was requested, with the new directory as with the
-//!   old directory, and the node replies to no confirmation of an earlier term than the settled
+//!   old directory, and the node replies to no confirmation of an earlier term than the resolved
 //!   term.
 //! - *Messages to and from the old process* end with its connections.
 //!
 //! # How far to catch up
 //!
 //! If `upto` is unknown, or was never committed, the node would stay in this state until the next
-//! election, and could not help to win that election. So once the vote is settled, the node asks
+//! election, and could not help to win that election. So once the vote is resolved, the node asks
 //! its leader how far to catch up ([`Message::LossRecoveryRequest`]). The leader first discards
 //! this node's earlier acknowledgements ([`Core::on_loss_recovery_request`]), then replies as to a
 //! read: with the commit index, after a confirmation. No entry beyond that index was or will be
@@ -111,7 +111,7 @@ pub(crate) struct DataLoss {
 #[derive(Debug)]
 pub(super) struct LossRecovery {
     loss: DataLoss,
-    /// `None` if the vote is not lost, or is settled.
+    /// `None` if the vote is not lost, or is resolved.
     lost_vote: Option<LostVote>,
     /// The id of all loss recovery requests about this loss. No other process of the node uses the
     /// id.
@@ -122,7 +122,7 @@ pub(super) struct LossRecovery {
     is_upto_confirmed: bool,
 }
 
-/// The terms of the other members, collected to settle a lost vote.
+/// The terms of the other members, collected to resolve a lost vote.
 #[derive(Debug)]
 struct LostVote {
     reports: Vec<(NodeId, Report)>,
@@ -259,9 +259,9 @@ impl Core {
         }
     }
 
-    /// Takes the term of another member from its message, and settles the lost vote when all have
+    /// Takes the term of another member from its message, and resolves the lost vote when all have
     /// reported.
-    pub(super) fn settle_lost_vote(&mut self, from: NodeId, message: &Message) {
+    pub(super) fn resolve_lost_vote(&mut self, from: NodeId, message: &Message) {
         let own_term = self.term();
         let loss_recovery = self
             .loss_recovery
@@ -293,11 +293,11 @@ impl Core {
         if self.memberships.current().tally(|id| Some(!has_term(id))) == Tally::Won {
             return; // The voters without a term could have elected a leader among themselves.
         }
-        let settled = lost.highest_term.max(own_term);
+        let resolved_term = lost.highest_term.max(own_term);
         loss_recovery.lost_vote = None;
-        loss_recovery.loss.term = loss_recovery.loss.term.max(settled);
+        loss_recovery.loss.term = loss_recovery.loss.term.max(resolved_term);
         loss_recovery.due_us = self.now_us;
-        self.replace_lost_vote(settled);
+        self.replace_lost_vote(resolved_term);
         self.reset_election_timer();
         self.check_loss_recovered();
     }

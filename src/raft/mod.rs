@@ -383,7 +383,7 @@ impl Core {
             return;
         }
         if self.has_lost_vote() {
-            self.settle_lost_vote(from, message);
+            self.resolve_lost_vote(from, message);
             return;
         }
         self.record(Step::Receive {

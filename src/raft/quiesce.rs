@@ -258,14 +258,14 @@ impl Core {
             && !self.needs_samples()
             && !self.has_delayed_peer();
         let has_all = |it: &Progress| it.matched() == last && it.is_replicating();
-        let is_settled = |peer: &Peer| {
+        let needs_nothing = |peer: &Peer| {
             peer.is_member()
                 && (peer.progress().is_some_and(has_all) || !self.is_connected(peer.id))
         };
         let busy_us = leader.offers.busy_us;
         is_idle
             && self.now_us >= busy_us.saturating_add(self.config.quiesce_after_us)
-            && self.peers.iter().all(is_settled)
+            && self.peers.iter().all(needs_nothing)
             && self.has_quorum_with(|peer| self.is_connected(peer.id))
             && !self.has_better_voter()
     }

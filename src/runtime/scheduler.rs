@@ -24,8 +24,8 @@ use crate::runtime::pass::Pass;
 use crate::util::clock::micros;
 use crate::util::panic;
 
-/// From so many groups on in one turn, each group also flushes and settles before the next group
-/// begins. Otherwise the group's data would have left the processor's cache by then.
+/// From so many groups on in one turn, each group also flushes and is rescheduled before the next
+/// group begins. Otherwise the group's data would have left the processor's cache by then.
 const MANY: usize = 4;
 
 /// The interval at which a draining group is polled, even without a wake-up.
@@ -380,8 +380,8 @@ impl<A: Agent> Groups<A> {
     }
 
     /// Gives a turn to each group that is to be polled. Returns the amount of work. [`MANY`] groups
-    /// also flush and settle here, and `unmark` forgets that a group's stages have woken each
-    /// other. The groups for which `clock` leaves no time come first in the next call.
+    /// also flush and are rescheduled here, and `unmark` forgets that a group's stages have woken
+    /// each other. The groups for which `clock` leaves no time come first in the next call.
     pub(crate) fn turn(
         &mut self,
         common: &mut A::Common,
@@ -407,7 +407,7 @@ impl<A: Agent> Groups<A> {
             if A::KNOWS_ITS_WORK {
                 unmark(number);
             }
-            self.settle(number, now_us);
+            self.reschedule(number, now_us);
             next = self.pass.next_by(A::TURNS_PER_CLOCK_READING, &clock);
         }
         if A::DELAYS_COMMITS && self.pass.is_over() {
@@ -450,7 +450,7 @@ impl<A: Agent> Groups<A> {
     pub(crate) fn end_turn(&mut self, now_us: u64) {
         let mut current = std::mem::take(&mut self.current);
         for number in current.drain(..) {
-            self.settle(number, now_us);
+            self.reschedule(number, now_us);
         }
         self.current = current;
     }
@@ -476,7 +476,7 @@ impl<A: Agent> Groups<A> {
     }
 
     /// Decides after a turn when the group is polled again, or ends the group.
-    fn settle(&mut self, number: usize, now_us: u64) {
+    fn reschedule(&mut self, number: usize, now_us: u64) {
         let Some(entry) = &mut self.entries[number] else {
             return;
         };

@@ -42,7 +42,7 @@ const MAX_UNANSWERED_US: u64 = 100_000;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a node that is about to be healthy is checked, and a client that waits for
 /// the lookup of names.
-const SETTLING_TICK: Duration = Duration::from_millis(10);
+const WARM_UP_TICK: Duration = Duration::from_millis(10);
 /// The most new connections, and the most answers, in one turn.
 const TURN_ACCEPTS: usize = 8;
 const TURN_ANSWERS: usize = 4096;
@@ -146,14 +146,14 @@ impl EventLoop {
         if let Some(core) = self.options.core {
             pin_to_core(core, false);
         }
-        let (epoch, mut next_tick_us, mut next_settling_us) = (Instant::now(), 0, 0);
+        let (epoch, mut next_tick_us, mut next_warm_up_us) = (Instant::now(), 0, 0);
         while !self.control.is_closed() {
             let now_us = micros(epoch.elapsed());
             self.router.now_us = now_us;
             self.follow_groups();
-            if now_us >= next_settling_us {
-                next_settling_us = now_us + micros(SETTLING_TICK);
-                self.router.groups.renew_settling(now_us);
+            if now_us >= next_warm_up_us {
+                next_warm_up_us = now_us + micros(WARM_UP_TICK);
+                self.router.groups.renew_warming_up(now_us);
                 if mem::take(&mut self.has_undecided) {
                     self.connections.touch_handshakes();
                 }
@@ -538,8 +538,8 @@ impl EventLoop {
         let (connections, poller) = (&mut self.connections, &mut self.poller);
         let is_idle = connections.due.is_empty() && !(self.may_accept && self.has_begun);
         let needs_ticks = connections.free.len() < connections.all.len() || self.is_exhausted;
-        let tick = if self.router.groups.has_settling() || self.has_undecided {
-            SETTLING_TICK
+        let tick = if self.router.groups.has_warming_up() || self.has_undecided {
+            WARM_UP_TICK
         } else {
             TICK_INTERVAL
         };

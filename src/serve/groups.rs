@@ -48,7 +48,7 @@ pub(super) struct Groups {
     /// The groups whose streams may lack the present status.
     pub(super) changed: Vec<u32>,
     /// The groups with streams that are expected to be healthy soon.
-    settling: BTreeSet<u32>,
+    warming_up: BTreeSet<u32>,
 }
 
 impl Group {
@@ -87,7 +87,7 @@ impl Groups {
             uid,
             last_serial: 0,
             changed: Vec::new(),
-            settling: BTreeSet::new(),
+            warming_up: BTreeSet::new(),
         }
     }
 
@@ -148,7 +148,7 @@ impl Groups {
     }
 
     pub(super) fn remove(&mut self, number: u32) -> Option<Group> {
-        self.settling.remove(&number);
+        self.warming_up.remove(&number);
         self.by_number.remove(&number)
     }
 
@@ -177,8 +177,8 @@ impl Groups {
             if group.renew(now_us) {
                 self.changed.push(number);
             }
-            if group.role.is_settling {
-                self.settling.insert(number);
+            if group.role.is_warming_up {
+                self.warming_up.insert(number);
             }
         }
         Some(group)
@@ -189,23 +189,23 @@ impl Groups {
             if group.renew(now_us) {
                 self.changed.push(*number);
             }
-            if group.role.is_settling {
-                self.settling.insert(*number);
+            if group.role.is_warming_up {
+                self.warming_up.insert(*number);
             }
         }
     }
 
-    pub(super) fn has_settling(&self) -> bool {
-        !self.settling.is_empty()
+    pub(super) fn has_warming_up(&self) -> bool {
+        !self.warming_up.is_empty()
     }
 
-    pub(super) fn renew_settling(&mut self, now_us: u64) {
-        self.settling.retain(|number| {
+    pub(super) fn renew_warming_up(&mut self, now_us: u64) {
+        self.warming_up.retain(|number| {
             let group = self.by_number.get_mut(number).expect("removed together");
             if group.renew(now_us) {
                 self.changed.push(*number);
             }
-            group.role.is_settling && !group.streams.is_empty()
+            group.role.is_warming_up && !group.streams.is_empty()
         });
     }
 }

@@ -11,7 +11,7 @@ pub(super) struct RoleJudge {
     /// From when an unhealthy node is of no use. A stall has to outlast the timeout of a request.
     useless_from_us: Option<u64>,
     /// The node is expected to be healthy soon, and no event will tell.
-    pub(super) is_settling: bool,
+    pub(super) is_warming_up: bool,
 }
 
 impl RoleJudge {
@@ -21,7 +21,7 @@ impl RoleJudge {
         // No other node serves while the leader catches up, or cannot commit.
         let counts = |reason: &Unfit| !leads || reason.is_stall() && *reason != Unfit::Commits;
         let reason = shared.health_at(now_us).err().filter(counts);
-        self.is_settling =
+        self.is_warming_up =
             leader.is_some() && matches!(reason, Some(Unfit::NoLeader | Unfit::CatchingUp));
         self.useless_from_us = reason.map(|reason| {
             let grace_us = u64::from(reason.is_stall()) * shared.consensus.health.grace_us();

@@ -54,8 +54,7 @@ pub(crate) struct SimJournal {
     /// A flush was started since the last call of `submit`. On a driven host, the submission waits
     /// for the host's thread.
     has_unsubmitted: bool,
-    /// The thread has slept until its timeout since the last flush, and the journal has not
-    /// settled.
+    /// The thread has slept until its timeout since the last flush, and the journal is not clean.
     is_idle: bool,
     /// Bits of the groups whose flush has ended in the journal.
     flushed: Arc<AtomicU32>,
@@ -171,7 +170,7 @@ impl SimJournal {
                 break;
             }
         }
-        if self.is_idle && self.stepped.is_settled() {
+        if self.is_idle && self.stepped.is_clean() {
             self.is_idle = false;
             counts.add("journal: settled when idle");
         }

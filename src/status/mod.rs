@@ -448,8 +448,8 @@ pub struct Exclusion {
 pub enum ExclusionCause {
     /// The peer knows the node with another directory.
     OtherDirectory,
-    /// Split brain: the node's group is not settled, and shares a voter record with another one
-    /// (`docs/operating.md#terms`).
+    /// Split brain: the node's group is not established (*settled*), and shares a voter record with
+    /// another one (`docs/operating.md#terms`).
     FoundedOver,
     /// Log divergence: an entry that is committed here differs from the one that the peer has
     /// committed as the leader; or one has the same index and term as another entry of the leader.

@@ -34,7 +34,7 @@ impl std::fmt::Display for Damage {
 ///   shorter log than `upto`, because not all that was acknowledged was committed, but it has every
 ///   entry committed in earlier terms.
 ///
-/// If [`DataLoss::vote_lost`], the vote has to be settled before that. Then call
+/// If [`DataLoss::vote_lost`], the vote has to be resolved before that. Then call
 /// [`Log::end_loss_recovery`](crate::Log::end_loss_recovery).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -49,7 +49,7 @@ pub struct DataLoss {
     /// [`crate::Recovered::vote`] says.
     ///
     /// Every candidate that got such a vote was in that term, and has it on disk. So the vote is
-    /// settled once **every** other voter (not just a majority) has reported its term since this
+    /// resolved once **every** other voter (not just a majority) has reported its term since this
     /// start: save the highest of these terms and of `Recovered::vote`, with a vote for the node
     /// itself, durably ([`Log::save_vote`](crate::Log::save_vote)). The node then votes for no
     /// other candidate in that term or an earlier one. Only entries appended after that count for

@@ -395,7 +395,7 @@ fn relocate(world: &mut World, disks: Set, relists: bool) {
     }
 }
 
-/// Adds a settled group of three, whose earlier log has the voter record `reused` at its home
+/// Adds an established group of three, whose earlier log has the voter record `reused` at its home
 /// address.
 fn start_second_cluster(world: &mut World, reused: u8, is_retired: bool) {
     let mut earlier = Log {

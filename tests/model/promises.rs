@@ -33,7 +33,7 @@ pub fn keeps_commands(before: &World, after: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Promise 2, for a step: no holder of a voter record in a settled group stops, however far it
+/// Promise 2, for a step: no holder of a voter record in an established group stops, however far it
 /// lags. The exception is a reset on a directory that has held a voter record of the group, at its
 /// recorded address.
 pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), String> {
@@ -49,7 +49,7 @@ pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), S
         let is_ordered = group.holders & 1 << rival != 0
             && before.disks[rival].ancestors.contains(&group.log.history);
         if has_stopped
-            && is_settled(&group.log)
+            && is_established(&group.log)
             && holds_voter_record(disk, &group.log)
             && !is_ordered
         {
@@ -61,9 +61,9 @@ pub fn spares_holders(before: &World, step: Step, after: &World) -> Result<(), S
     Ok(())
 }
 
-/// Promise 2, for a state: each majority of a settled group's holders can serve by itself, if they
-/// run at their addresses and agree on the skipped commands. `unconnected`: the pairs that have yet
-/// to connect.
+/// Promise 2, for a state: each majority of an established group's holders can serve by itself, if
+/// they run at their addresses and agree on the skipped commands. `unconnected`: the pairs that
+/// have yet to connect.
 pub fn majorities_serve(
     world: &World,
     leaders: &[Leader],
@@ -73,7 +73,7 @@ pub fn majorities_serve(
         .committed
         .iter()
         .map(|it| &it.log)
-        .filter(|log| is_settled(log))
+        .filter(|log| is_established(log))
     {
         for skips in [false, true] {
             let holders = world.select(|_, disk| {
@@ -142,8 +142,8 @@ pub fn both_refuse(rules: &Rules, world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Promise 5, for a state in which all nodes have judged: no leader of a group that is not settled
-/// serves over another history's written data, if the two share a voter record.
+/// Promise 5, for a state in which all nodes have judged: no leader of a group that is not
+/// established serves over another history's written data, if the two share a voter record.
 pub fn yields_to_data(world: &World, leaders: &[Leader]) -> Result<(), String> {
     let has_voter_record_for =
         |node: &Disk, other: &Disk| node.slot_of(other).votes() && node.log.locates(other);
@@ -196,7 +196,7 @@ pub fn recovers(rules: &Rules, start: &World) -> Result<(), String> {
     };
     let mut obeyed = Vec::new();
     for _ in 0..MAX_ADVICE_COUNT {
-        let leaders = settle(rules, &mut world);
+        let leaders = converge(rules, &mut world);
         if world.acknowledged & !world.stored() != 0 {
             return Err(format!(
                 "an acknowledged command is on no disk after {obeyed:?}"
@@ -237,7 +237,7 @@ fn has_one_history(world: &World, leaders: &[Leader]) -> Result<(), String> {
 }
 
 /// Takes the steps that happen when nothing fails, until none leads to a new state.
-fn settle(rules: &Rules, world: &mut World) -> Vec<Leader> {
+fn converge(rules: &Rules, world: &mut World) -> Vec<Leader> {
     let mut seen = HashSet::from([fingerprint(world)]);
     loop {
         let leaders = nodes::leaders(rules, world);
@@ -258,7 +258,7 @@ fn serving<'a>(world: &'a World, leaders: &'a [Leader]) -> impl Iterator<Item = 
     })
 }
 
-fn is_settled(log: &Log) -> bool {
+fn is_established(log: &Log) -> bool {
     log.voter_count() > 1 && !log.slots.contains(&Slot::Open) && log.commands != 0
 }
 

@@ -173,8 +173,8 @@ impl Census {
         }
         for (&group, part) in &self.groups {
             if let Some(report) = latest(part, group).filter(|it| !it.members.list.is_empty()) {
-                let is_settled = !report.members.changing;
-                let voters = voters(part, group).filter(|_| is_settled).count();
+                let is_final = !report.members.changing;
+                let voters = voters(part, group).filter(|_| is_final).count();
                 let generation = report.generation.unwrap_or(0);
                 roster.list_group(group, generation, report.members.index, voters);
             }

@@ -404,7 +404,8 @@ fn execute_for_all(hosts: &mut Hosts, args: &AdminArgs, out: &mut Output) -> Res
         }
         newcomers.open(hosts, group, known, args)?;
         match execute_for(hosts, group, known, args, out) {
-            // The group had no settled members during the survey, and is not concerned after all.
+            // The group had no final, committed members during the survey, and is not concerned
+            // after all.
             Err(Failure::Admin(AdminError::Unfit(MemberChangeError::NotMember { node })))
                 if selection::subject(&args.command) == Some(node.0) =>
             {

@@ -8,7 +8,7 @@ use ringraft::admin::{AdminError, HostState, Hosts, MemberChange, Survey};
 
 use super::census::{self, Census};
 use super::newcomers::Newcomers;
-use super::selection::{concerns, settled_leader};
+use super::selection::{concerns, leader_with_committed_members};
 use super::{Command, change_of, retry};
 
 /// The state that a command wants.
@@ -127,8 +127,10 @@ impl<'a> Wanted<'a> {
     }
 
     fn check(&self, group: u32, survey: &Survey, chosen: Option<u32>) -> Result<(), AdminError> {
-        let (Some((leader, _)), settled) = (survey.leader(group), settled_leader(survey, group))
-        else {
+        let (Some((leader, _)), committed) = (
+            survey.leader(group),
+            leader_with_committed_members(survey, group),
+        ) else {
             return Err(AdminError::TimedOut(format!(
                 "group {group} has no leader at the end"
             )));
@@ -141,7 +143,7 @@ impl<'a> Wanted<'a> {
                 _ => Ok(()),
             };
         }
-        let Some(report) = settled else {
+        let Some(report) = committed else {
             return Err(AdminError::TimedOut(format!(
                 "group {group} is changing its members at the end"
             )));

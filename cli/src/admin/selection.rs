@@ -141,8 +141,8 @@ pub(super) fn subject(command: &Command) -> Option<u32> {
 }
 
 pub(super) fn concerns(command: &Command, group: u32, survey: &Survey) -> bool {
-    // Without settled members, any replica may have the ones that will count.
-    let reports = match settled_leader(survey, group) {
+    // Without final, committed members, any replica may have the ones that will count.
+    let reports = match leader_with_committed_members(survey, group) {
         Some(leader) => vec![leader],
         None => survey.group(group).map(|(_, report)| report).collect(),
     };
@@ -158,7 +158,7 @@ pub(super) fn concerns(command: &Command, group: u32, survey: &Survey) -> bool {
 }
 
 /// The report of the leader, if its members are final and committed.
-pub(crate) fn settled_leader(survey: &Survey, group: u32) -> Option<&GroupReport> {
+pub(crate) fn leader_with_committed_members(survey: &Survey, group: u32) -> Option<&GroupReport> {
     let (_, report) = survey.leader(group)?;
     (!report.members.changing && report.members.index <= report.committed).then_some(report)
 }

@@ -6,7 +6,7 @@ use ringraft::admin::{AdminError, Hosts, Survey};
 use serde_json::json;
 
 use super::census::{self, Census};
-use super::selection::settled_leader;
+use super::selection::leader_with_committed_members;
 use super::wait::{self, Goal};
 use super::{AdminArgs, Failure, retry};
 use crate::CliError;
@@ -76,7 +76,7 @@ fn check_group(
     if members.iter().all(|it| !stopping.contains(&it.id)) {
         return Ok(());
     }
-    if settled_leader(survey, group).is_none() {
+    if leader_with_committed_members(survey, group).is_none() {
         return Err("no leader, or a change of the members is in progress".into());
     }
     let voters = members.iter().filter(|it| it.votes).map(|it| it.id);

@@ -23,7 +23,7 @@ use storage::lock::{Condvar, Mutex};
 use super::manifest::{self, Gaps, file_of};
 use super::{BackupArgs, STREAM, hosts, print_made, write};
 use crate::admin::census::Census;
-use crate::admin::selection::settled_leader;
+use crate::admin::selection::leader_with_committed_members;
 use crate::admin::{Failure, all, retry};
 use crate::new_file::folder_of;
 use crate::out::{self, Output};
@@ -240,7 +240,7 @@ impl Run<'_> {
 /// `survey`. Each such command is on a majority of the voters, so it is enough that the log of a
 /// majority ends within the file. A leader's word is not: it may have been deposed.
 fn is_current(backup: &Backup, group: u32, survey: &Survey) -> bool {
-    let Some(leader) = settled_leader(survey, group) else {
+    let Some(leader) = leader_with_committed_members(survey, group) else {
         return false;
     };
     let history = Some(backup.last.membership.history);

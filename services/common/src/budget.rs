@@ -125,7 +125,7 @@ impl Charge {
             self.budget.take(bytes - self.bytes, bytes <= SMALL_BYTES)?;
             self.bytes = bytes;
         } else {
-            self.settle(bytes);
+            self.force_resize(bytes);
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Charge {
     /// Changes the charge to `bytes`, even beyond the limits. This is for memory that cannot be
     /// refused, such as the reply to a committed write. Further charges fail until the excess is
     /// returned.
-    pub fn settle(&mut self, bytes: usize) {
+    pub fn force_resize(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         if change != 0 {
             for budget in std::iter::successors(Some(&self.budget), |it| it.0.server.as_ref()) {
@@ -145,7 +145,7 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.settle(0);
+        self.force_resize(0);
     }
 }
 
@@ -203,10 +203,10 @@ mod tests {
     fn an_excess_blocks_charges_until_it_is_returned() {
         let server = Budget::new(MIB);
         let mut reply = server.connection(MIB).empty_charge();
-        reply.settle(3 * MIB);
+        reply.force_resize(3 * MIB);
         assert_eq!(reply.resize(2 * MIB), Ok(()));
         assert!(server.charge(1).is_err());
-        reply.settle(10);
+        reply.force_resize(10);
         assert_eq!(server.charge(1).map(|_charge| server.used()), Ok(11));
     }
 }

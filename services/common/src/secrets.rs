@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_when_it_has_settled_and_again_after_a_failure() {
+    fn a_file_is_read_when_it_is_stable_and_again_after_a_failure() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("secret");
         let write = |text| fs::write(&file, text).expect("written");

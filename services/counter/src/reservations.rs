@@ -80,7 +80,7 @@ impl Reservations {
             self.listings.push((tag, listing));
         }
         if command.len() > SHORT_COMMAND_BYTES {
-            self.buffers.settle(buffer_bytes);
+            self.buffers.force_resize(buffer_bytes);
             let (mut charge, bytes) = (
                 self.budget.empty_charge(),
                 command.len() * REPLY_BYTES_PER_BYTE,
@@ -88,7 +88,7 @@ impl Reservations {
             if self.long.is_empty() {
                 // No reply would free memory. If the buffers exceed the limit afterwards, the
                 // largest one is evicted.
-                charge.settle(bytes);
+                charge.force_resize(bytes);
             } else if charge.resize(bytes).is_err() {
                 self.release(tag);
                 return false;

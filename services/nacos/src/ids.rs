@@ -66,7 +66,7 @@ pub(crate) fn at_start(options: &Options, own: &Server) -> Assigned {
         return Assigned::Final(Vec::new());
     }
     let stored = StoredNode::read(&options.data_dir, GROUP);
-    let is_settled = stored.as_ref().is_some_and(|it| !it.is_list_pending);
+    let is_list_committed = stored.as_ref().is_some_and(|it| !it.is_list_pending);
     let lines = |list: &[Member]| list.iter().map(line_of).collect();
     let directory = stored.map(|stored| Witness {
         own: (stored.id.0, own.member().addr),
@@ -78,7 +78,7 @@ pub(crate) fn at_start(options: &Options, own: &Server) -> Assigned {
     });
     // The usual start asks nobody, and has the same ids as the last one: an unchanged list has to
     // stay so.
-    if let Some(directory) = directory.as_ref().filter(|_| is_settled)
+    if let Some(directory) = directory.as_ref().filter(|_| is_list_committed)
         && directory.listed.len() == options.servers.len()
         && let Some(servers) = as_known(&options.servers, &directory.listed)
     {

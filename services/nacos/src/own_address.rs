@@ -28,7 +28,7 @@ pub(crate) struct Listening {
 /// Finds the server's line, and waits for the names on which it is to listen. Afterwards
 /// `options.listen` identifies that line, so only the result says where to listen. `None`: `stop`
 /// was set meanwhile.
-pub(crate) fn settle(
+pub(crate) fn resolve(
     options: &mut Options,
     named: Option<&str>,
     stop: &AtomicBool,
@@ -124,7 +124,7 @@ mod tests {
 
     /// The id of the server, and where it listens. Nothing is sent to the listed addresses, which
     /// are reserved for documentation.
-    fn settled(
+    fn resolved(
         list: &str,
         listen: &str,
         named: Option<&str>,
@@ -134,7 +134,7 @@ mod tests {
             ..Options::default()
         };
         options.set_servers(list.split(' '))?;
-        let listening = settle(&mut options, named, &true.into())?.expect("it does not wait");
+        let listening = resolve(&mut options, named, &true.into())?.expect("it does not wait");
         Ok((options.own()?.id, listening.clients, listening.peers))
     }
 
@@ -143,12 +143,12 @@ mod tests {
         let (list, named) = ("203.0.113.1 203.0.113.2", Some("203.0.113.2"));
         let all = Some(net::all_addresses(7848).to_string());
         assert_eq!(
-            settled(list, "0.0.0.0:8848", named),
+            resolved(list, "0.0.0.0:8848", named),
             Ok((2, "0.0.0.0:8848".into(), all))
         );
         let local = (2, "127.0.0.1:8848".into(), Some("127.0.0.1:7848".into()));
-        assert_eq!(settled(list, "127.0.0.1:8848", named), Ok(local));
-        let error = settled(list, "0.0.0.0:8848", Some("203.0.113.3")).expect_err("not listed");
+        assert_eq!(resolved(list, "127.0.0.1:8848", named), Ok(local));
+        let error = resolved(list, "0.0.0.0:8848", Some("203.0.113.3")).expect_err("not listed");
         assert!(
             error.starts_with("203.0.113.3:8848 is not in the list"),
             "{error}"
@@ -157,18 +157,18 @@ mod tests {
 
     #[test]
     fn a_server_on_all_addresses_is_the_only_line_of_its_machine() {
-        let found = settled("203.0.113.1 127.0.0.1 203.0.113.3", "0.0.0.0:8848", None);
+        let found = resolved("203.0.113.1 127.0.0.1 203.0.113.3", "0.0.0.0:8848", None);
         assert_eq!(found, Ok((2, "0.0.0.0:8848".into(), None)));
-        let error = settled("203.0.113.1 203.0.113.2", "0.0.0.0:8848", None).expect_err("none");
+        let error = resolved("203.0.113.1 203.0.113.2", "0.0.0.0:8848", None).expect_err("none");
         assert!(error.contains("it is not clear"), "{error}");
     }
 
     #[test]
     fn ipv6_addresses_count_in_any_spelling() {
         let list = "[2001:db8::1] [2001:db8:0::2]:8848";
-        let (id, clients, _) = settled(list, "0.0.0.0:8848", Some("2001:DB8::2")).expect("listed");
+        let (id, clients, _) = resolved(list, "0.0.0.0:8848", Some("2001:DB8::2")).expect("listed");
         assert_eq!((id, clients), (2, net::all_addresses(8848).to_string()));
-        let error = settled("2001:db8::1:8848", "0.0.0.0:8848", None).expect_err("no brackets");
+        let error = resolved("2001:db8::1:8848", "0.0.0.0:8848", None).expect_err("no brackets");
         assert!(error.contains("needs brackets"), "{error}");
     }
 }

@@ -193,7 +193,7 @@ pub fn serve_with(setup: &Setup) -> Result<(), String> {
     }
     let _watcher = secrets.watch()?;
     let metrics = open_endpoint(setup.metrics_addr.as_deref(), &stop)?;
-    let Some(listening) = own_address::settle(options, setup.server_ip.as_deref(), &stop)? else {
+    let Some(listening) = own_address::resolve(options, setup.server_ip.as_deref(), &stop)? else {
         return Ok(());
     };
     for file in options.take_empty_lists() {

@@ -101,7 +101,7 @@ pub fn serve_with(setup: Setup, stop: &AtomicBool) -> Result<(), String> {
         .as_deref()
         .map(|addr| with_ipv6(addr, &setup.settings));
     let metrics = open_endpoint(metrics.as_deref(), stop)?;
-    let Some(setup) = own_address::settle(setup, stop)? else {
+    let Some(setup) = own_address::resolve(setup, stop)? else {
         return Ok(());
     };
     let shared = Shared::new(setup.client_memory(capacity::memory_bytes()));

@@ -39,7 +39,7 @@ const MAX_REQUEST_BYTES: usize = 64 << 10;
 
 /// Puts this server's address into its line, and waits for the names on which it is to listen.
 /// `None`: `stop` was set meanwhile.
-pub(crate) fn settle(mut setup: Setup, stop: &AtomicBool) -> Result<Option<Setup>, String> {
+pub(crate) fn resolve(mut setup: Setup, stop: &AtomicBool) -> Result<Option<Setup>, String> {
     let mut listening = Vec::new();
     let config = &setup.config;
     if let Some(at) = config.servers.iter().position(|line| line.id == config.id) {
@@ -248,17 +248,17 @@ mod tests {
         }
     }
 
-    fn settled(line: &str, listens_on_all_addresses: bool) -> Setup {
+    fn resolved(line: &str, listens_on_all_addresses: bool) -> Setup {
         let mut setup = Setup::from(Config::alone("unused", "0.0.0.0:2181"));
         setup.config.servers = vec![ServerLine::parse(line).expect("a line")];
         setup.listens_on_all_addresses = listens_on_all_addresses;
-        let settled = settle(setup, &AtomicBool::new(true));
-        settled.expect("nothing fails").expect("it does not wait")
+        let resolved = resolve(setup, &AtomicBool::new(true));
+        resolved.expect("nothing fails").expect("it does not wait")
     }
 
     #[test]
     fn a_single_server_with_a_wildcard_is_a_member_on_the_loopback_interface() {
-        let setup = settled("server.1=[::]:2888:3888;2181", false);
+        let setup = resolved("server.1=[::]:2888:3888;2181", false);
         assert_eq!(setup.config.servers[0].text, "127.0.0.1:2888:3888;2181");
         assert_eq!(setup.wildcard_port, Some(2888));
     }
@@ -278,11 +278,11 @@ mod tests {
     #[test]
     fn a_server_listens_for_the_others_on_all_addresses_only_if_it_is_told_to() {
         assert_eq!(
-            settled("server.1=[fd00::1]:2888:3888", true).wildcard_port,
+            resolved("server.1=[fd00::1]:2888:3888", true).wildcard_port,
             Some(2888)
         );
         assert_eq!(
-            settled("server.1=127.0.0.1:2888:3888", false).wildcard_port,
+            resolved("server.1=127.0.0.1:2888:3888", false).wildcard_port,
             None
         );
     }

@@ -7,8 +7,8 @@
 //!
 //! Each caller of [`Append::write`] says what its thread may [wait](Wait) for.
 //!
-//! The stage also stores the commit index, by a write without a flush: at intervals, and before the
-//! log settles or closes.
+//! The stage also stores the commit index, by a write without a flush: at intervals, and before an
+//! idle sync ([`Log::sync_idle`]) or the close of the log.
 //!
 //! Invariant: `durable_write` reaches `n` only after finished flushes have covered every write up
 //! to `n`. [`Append::publish`] asserts that for the last write, and the simulator's check "promises
@@ -30,13 +30,13 @@ use crate::lazy_deque::LazyDeque;
 use crate::request::latency::Stamp;
 use crate::util::clock::micros;
 
-/// How long after the last write the log is settled: the tail marker then says that all entries
+/// How long after the last write the idle sync begins: the tail marker then says that all entries
 /// are durable.
-const SETTLE_AFTER_US: u64 = 50_000;
+const IDLE_SYNC_AFTER_US: u64 = 50_000;
 
-/// The interval at which the commit index is stored while the log does not settle. A killed process
-/// forgets the commits of this time. No commit wakes the stage, so the stage is polled at this
-/// interval while the log ends with entries that are not known as committed.
+/// The interval at which the commit index is stored while the log is too busy for an idle sync. A
+/// killed process forgets the commits of this time. No commit wakes the stage, so the stage is
+/// polled at this interval while the log ends with entries that are not known as committed.
 const SAVE_COMMIT_US: u64 = 250_000;
 
 /// After so many bytes the stage checks whether the next segment has found free space.
@@ -80,9 +80,9 @@ pub(crate) struct Append<D: Dir> {
     last_work_us: u64,
     /// When the commit index is stored next.
     save_commit_at_us: u64,
-    settled: bool,
-    /// The only running flush settles the log.
-    settling: bool,
+    is_idle_synced: bool,
+    /// The only running flush is an idle sync.
+    is_idle_syncing: bool,
     /// Bytes appended since the last check of the next segment, and whether the disk was full then.
     unchecked_bytes: usize,
     shortage: Option<SpaceNews>,
@@ -141,8 +141,8 @@ impl<D: Dir> Append<D> {
             quick_until_us: 0,
             last_work_us: 0,
             save_commit_at_us: 0,
-            settled: true,
-            settling: false,
+            is_idle_synced: true,
+            is_idle_syncing: false,
             unchecked_bytes: 0,
             shortage: None,
             has_long_segments: config.group.has_long_segments(),
@@ -153,9 +153,9 @@ impl<D: Dir> Append<D> {
 
     /// Completes the flushes that have ended. An error, here and below, stops the node.
     pub(crate) fn finish(&mut self, now_us: u64) -> Result<usize, Fault> {
-        let settling = self.settling;
+        let is_idle_syncing = self.is_idle_syncing;
         let work = self.finish_flushes(Log::poll_flush).map_err(fault)?;
-        if !settling {
+        if !is_idle_syncing {
             self.note(work, now_us);
         }
         Ok(work)
@@ -209,7 +209,7 @@ impl<D: Dir> Append<D> {
     fn note(&mut self, work: usize, now_us: u64) {
         if work > 0 {
             self.last_work_us = now_us;
-            self.settled = false;
+            self.is_idle_synced = false;
         }
     }
 
@@ -220,16 +220,16 @@ impl<D: Dir> Append<D> {
         }
         if self.log.start_overlapping_flush()? {
             self.add_flush(now_us);
-            self.settling = false;
+            self.is_idle_syncing = false;
             // A backend that does not wait for a device has finished by now.
             return Ok(1 + self.finish_flushes(Log::poll_flush)?);
         }
-        if !self.flushing() && !self.settled && now_us >= self.settle_at() {
+        if !self.flushing() && !self.is_idle_synced && now_us >= self.idle_sync_at() {
             self.save_commit()?;
-            self.settled = true;
-            if self.log.start_settle()? {
+            self.is_idle_synced = true;
+            if self.log.start_idle_sync()? {
                 self.add_flush(now_us);
-                self.settling = true;
+                self.is_idle_syncing = true;
             }
         }
         Ok(0)
@@ -241,7 +241,7 @@ impl<D: Dir> Append<D> {
         self.watermarks.set_overlap(self.log.flushes_overlap());
     }
 
-    /// Stores a commit index that has risen. The log then has to settle again.
+    /// Stores a commit index that has risen. The log then needs another idle sync.
     #[cold]
     fn save_commit(&mut self) -> Result<(), StorageError> {
         // Read in this order: a snapshot is announced before its index is published as committed.
@@ -249,7 +249,7 @@ impl<D: Dir> Append<D> {
         let restore = self.shared.watermarks.restore.get();
         // Until a snapshot has replaced the log, the log may hold another leader's entries.
         if restore < self.log.first() && self.log.save_commit(committed)? {
-            self.settled = false;
+            self.is_idle_synced = false;
         }
         Ok(())
     }
@@ -357,7 +357,7 @@ impl<D: Dir> Append<D> {
     }
 
     fn publish(&mut self, RunningFlush { covers, began_us }: RunningFlush) {
-        self.settling = false;
+        self.is_idle_syncing = false;
         let took_us = self.log.take_flush_time().map(micros);
         let is_quick = took_us.is_some_and(|took_us| took_us < self.quick_flush_us);
         self.quick_until_us = if is_quick { began_us + QUICK_FOR_US } else { 0 };
@@ -386,17 +386,17 @@ impl<D: Dir> Append<D> {
         }
     }
 
-    /// When to settle the log if no other write arrives.
-    fn settle_at(&self) -> u64 {
-        self.last_work_us + SETTLE_AFTER_US
+    /// When to begin the idle sync if no other write arrives.
+    fn idle_sync_at(&self) -> u64 {
+        self.last_work_us + IDLE_SYNC_AFTER_US
     }
 
     /// When this stage next has work without any input.
     pub(crate) fn deadline_us(&self) -> u64 {
         if self.flushing() {
             u64::MAX
-        } else if !self.settled {
-            self.settle_at()
+        } else if !self.is_idle_synced {
+            self.idle_sync_at()
         } else if self.log.committed() < self.log.last() {
             self.save_commit_at_us
         } else {
@@ -440,7 +440,7 @@ impl<D: Dir> Append<D> {
         !self.writes.is_empty() || !matches!(self.finish_flushes(Log::poll_flush), Ok(0))
     }
 
-    /// Writes and flushes everything that is left, and settles the log.
+    /// Writes and flushes everything that is left, and ends with an idle sync.
     pub(crate) fn close(&mut self) -> Result<(), Fault> {
         self.drain_all().map_err(fault)
     }
@@ -462,7 +462,7 @@ impl<D: Dir> Append<D> {
                 self.add_flush(self.last_work_us);
             } else if taken == 0 {
                 self.save_commit()?;
-                return self.log.settle();
+                return self.log.sync_idle();
             }
         }
     }

@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn the_batches_of_a_backlog_grow_until_they_pay_for_the_copy_of_a_view() {
         // The entries and the time of the last of many calls.
-        let settled = |copy_us: u64, command_us: u64| {
+        let converged = |copy_us: u64, command_us: u64| {
             let (mut budget, mut last) = (ApplyBudget::new(ELECTION_US, true), (0, 0));
             for _ in 0..40 {
                 let entries = budget.entries();
@@ -184,12 +184,15 @@ mod tests {
             last
         };
         for copy_us in [3_000, 20_000, 100_000] {
-            let (entries, call_us) = settled(copy_us, 10);
+            let (entries, call_us) = converged(copy_us, 10);
             assert!(copy_us / 4 <= entries * 10, "{entries} after {copy_us} µs");
             assert!(call_us <= ELECTION_US / 4);
         }
-        assert!(settled(0, 10).1 <= CALL_US);
-        assert!(settled(0, 20_000).0 <= 4, "slow commands look like a copy");
+        assert!(converged(0, 10).1 <= CALL_US);
+        assert!(
+            converged(0, 20_000).0 <= 4,
+            "slow commands look like a copy"
+        );
     }
 
     /// One call of a turn of its own.

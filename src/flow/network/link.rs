@@ -111,7 +111,7 @@ pub(crate) trait Link: StatusLink {
     /// The group appears to the peers as if it had been closed and opened. No `Down` is reported;
     /// each peer that still fits is up again later.
     fn reannounce(&mut self, announcement: Announcement);
-    /// The group's tentative history has got another number, or is settled. The peers that still
+    /// The group's tentative history has got another number, or is committed. The peers that still
     /// fit stay up.
     fn amend(&mut self, announcement: Announcement);
 }

@@ -16,7 +16,7 @@
 //! random interleavings.
 //!
 //! An initial member amends its announcement when its tentative history gets another number, or is
-//! settled. The group stays up with the peers that still fit.
+//! committed. The group stays up with the peers that still fit.
 //!
 //! A group that is closed and reopened on the same connection may still receive frames that the
 //! peer sent before learning of the close. Such frames are like delayed messages. Frames of an

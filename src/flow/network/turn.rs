@@ -19,7 +19,7 @@ impl Network {
     /// Queues the messages that wait. Returns how many.
     pub(crate) fn send(&mut self, link: &mut impl Link) -> usize {
         // The link learns of new members first, because some messages may be for them.
-        if self.admission.is_settling() || self.has_new_members() {
+        if self.admission.is_history_newly_committed() || self.has_new_members() {
             self.follow_members(link);
         }
         let mut sent = self.return_refused_forwards(link);
@@ -102,9 +102,9 @@ impl Network {
     /// Tells the ports and the link the random half of the history id, once that id is final.
     pub(crate) fn publish_random_half(&self, link: &mut impl Link) {
         let identity = self.admission.identity();
-        let is_settled = identity.history.id.is_some() && !identity.history.is_tentative;
+        let is_committed = identity.history.id.is_some() && !identity.history.is_tentative;
         let logged = self.shared.report.members.get().history;
-        let random_half = if is_settled {
+        let random_half = if is_committed {
             logged.random_half()
         } else {
             RandomHalf::NONE

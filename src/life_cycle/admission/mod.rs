@@ -96,7 +96,7 @@ impl Admission {
 
     /// Whether a turn of the network stage would find something to do here.
     pub(crate) fn has_work(&self) -> bool {
-        self.has_recorded() || self.is_settling() || self.has_status_to_tell()
+        self.has_recorded() || self.is_history_newly_committed() || self.has_status_to_tell()
     }
 }
 
@@ -569,7 +569,7 @@ impl Admission {
 
     /// Whether the consensus stage has found the history id final since the last call of
     /// [`follow_history`](Self::follow_history).
-    pub(crate) fn is_settling(&self) -> bool {
+    pub(crate) fn is_history_newly_committed(&self) -> bool {
         self.peers.history.is_tentative && !self.shared.life_cycle.flags().is_tentative
     }
 

@@ -245,7 +245,7 @@ impl Peers {
     }
 
     /// Gives this node's history a final id.
-    fn settle(&mut self, id: HistoryId) {
+    fn commit_history(&mut self, id: HistoryId) {
         self.history = History {
             id,
             is_tentative: false,
@@ -289,7 +289,7 @@ impl Peers {
         );
         self.peers.clear();
         if let NewGroup::Reset { history, .. } = group {
-            self.settle(history);
+            self.commit_history(history);
         }
         self.new_group = Some(group);
         self.update();
@@ -405,8 +405,8 @@ impl Peers {
         // that is still current counts as stored.
         update.group = self.new_group.take_if(|it| update.group == Some(*it));
         match update.group {
-            Some(NewGroup::Joined(history)) => self.settle(history),
-            Some(NewGroup::GivenUp { .. }) => self.settle(HistoryId::NONE),
+            Some(NewGroup::Joined(history)) => self.commit_history(history),
+            Some(NewGroup::GivenUp { .. }) => self.commit_history(HistoryId::NONE),
             _ => {}
         }
         let mut up = Vec::new();

@@ -119,7 +119,7 @@ impl LifeCycle {
             && let Some(desired) = &mut requester.desired
         {
             if !facts.is_change_in_progress() {
-                desired.settle(&facts.members);
+                desired.end_if_committed(&facts.members);
             }
             if let Some(unsaved) = desired.take_unsaved() {
                 requester.files.save_list(unsaved);

@@ -126,8 +126,8 @@ impl MemberStart {
         let created_us = creation.created_us;
         let list = config.group.initial_membership();
         let follows = config.group.follow_list && !list.members().is_empty();
-        let settled = recovered.memberships().filter(|one| !one.joint);
-        let members = settled.last().cloned().unwrap_or_default();
+        let non_joint = recovered.memberships().filter(|one| !one.joint);
+        let members = non_joint.last().cloned().unwrap_or_default();
         let mut desired = None;
         if follows {
             let last = files.start_list().unwrap_or_else(|error| {

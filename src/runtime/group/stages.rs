@@ -82,14 +82,18 @@ impl<D: Dir> Stages<Lender<D>> {
         self.consensus.is_drained() && !self.has_work() && self.apply.caught_up()
     }
 
-    /// Closes the stages in order. `settle`: writes and flushes everything that waits for the disk
-    /// first.
-    pub(crate) fn close(&mut self, settle: bool) -> Result<(), Fault> {
+    /// Closes the stages in order. `syncs_log`: writes and flushes everything that waits for the
+    /// disk first.
+    pub(crate) fn close(&mut self, syncs_log: bool) -> Result<(), Fault> {
         self.consensus.close();
-        let settled = if settle { self.append.close() } else { Ok(()) };
+        let synced = if syncs_log {
+            self.append.close()
+        } else {
+            Ok(())
+        };
         self.apply.close();
         while self.reply.poll() > 0 {}
         self.apply.close_durable_state();
-        settled
+        synced
     }
 }

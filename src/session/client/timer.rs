@@ -206,7 +206,7 @@ impl Timer {
             };
             reaping.reaper.check(in_flight, |at, token| {
                 let table = self.of_node(at).map(|it| &it.node.shared().requests.table);
-                table.is_some_and(|table| table.is_settled(token))
+                table.is_some_and(|table| table.has_certain_answer(token))
             });
             reaping.pause = Some(running.node.pause(CHECK_INTERVAL));
         }

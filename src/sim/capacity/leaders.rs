@@ -21,7 +21,7 @@ use crate::types::{Member, NodeId};
 
 const FAILS_OVER: &str = "a preference delays a failover by two election timeouts at most";
 const BEST_LEADS: &str = "the best voter leads";
-const SETTLES: &str = "a disturbance moves a leader a bounded number of times";
+const CONVERGES: &str = "a disturbance moves a leader a bounded number of times";
 const SLOW_HOST_YIELDS: &str = "a slow host hands its leaders over";
 const BACKS_OFF: &str = "a hand-over that has not helped is not repeated at once";
 const BEARS_LOAD: &str = "load moves no leader";
@@ -366,10 +366,10 @@ impl Testbed<'_> {
         // Each round has a move, and the moves are bounded.
         loop {
             self.check_led_by(BEST_LEADS, &best, 10 * FAIL_BACK_US)?;
-            let settled = self.leader_counts();
+            let converged = self.leader_counts();
             self.run_for(2 * FAIL_BACK_US)?;
             self.check_moves(&before, most)?;
-            if self.leader_counts() == settled {
+            if self.leader_counts() == converged {
                 return Ok(());
             }
         }
@@ -438,6 +438,6 @@ impl Testbed<'_> {
         let counts = self.leader_counts().into_iter().zip(before);
         let moves = counts.map(|(now, before)| now - before).fold(0, usize::max);
         let facts = format!("a leader has moved {moves} times, and may move {most} times");
-        self.require(SETTLES, moves <= most, facts)
+        self.require(CONVERGES, moves <= most, facts)
     }
 }

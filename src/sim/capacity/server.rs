@@ -247,7 +247,7 @@ impl ScheduledNode {
             }
             Task::Flush => {
                 let work = process.poll(task, link);
-                // A flush of records may begin beside one that settles the log. Both end then.
+                // A flush of records may begin beside an idle sync. Both end then.
                 let is_new = process.flush_done_us.is_none() || matches!(work, Ok(1..));
                 if process.stages.append.flushing() && is_new {
                     process.flush_done_us = Some(disk.flush(unflushed_bytes(process), now_us));

@@ -48,7 +48,7 @@ impl Testbed<'_> {
         }
         self.set_fault(Fault::HungMachine, &[LAGGARD], false)?;
         self.check_bound()?;
-        self.check_settles()
+        self.check_converges()
     }
 
     /// Under load, a follower answers heartbeats but stores nothing: its disk is full, or hangs.
@@ -75,7 +75,7 @@ impl Testbed<'_> {
         self.clients.stop();
         disk.set_size(volume.size());
         self.set_fault(Fault::HungDisk, &[LAGGARD], false)?;
-        self.check_settles()
+        self.check_converges()
     }
 
     /// A follower advances, but its link carries a third of the load. The leader must keep free
@@ -104,7 +104,7 @@ impl Testbed<'_> {
             format!("n1 reports {alarm:?}"),
         )?;
         self.clients.stop();
-        self.check_settles()
+        self.check_converges()
     }
 
     /// The rate of snapshots is limited to little more than the growth of the log, or to less.
@@ -114,7 +114,7 @@ impl Testbed<'_> {
         self.run_for(2 * self.volume().bound() * SECOND_US / Volume::GROWTH)?;
         self.check_bound()?;
         self.disturb(Fault::CutOff, &[LAGGARD], 8 * SECOND_US)?;
-        self.check_settles()
+        self.check_converges()
     }
 
     /// Under load, a follower behind a slow link loses its link or its power, mostly in the middle
@@ -133,7 +133,7 @@ impl Testbed<'_> {
                 Some(host) => self.cut_power(host)?,
             }
         }
-        self.check_settles()
+        self.check_converges()
     }
 
     /// After a busy time a follower returns, and the other one ends. The quorum must wait for no
@@ -240,7 +240,7 @@ impl Testbed<'_> {
 
     /// The laggard catches up under the load. When that has ended, no alarm and no needless file is
     /// left.
-    fn check_settles(&mut self) -> CheckResult {
+    fn check_converges(&mut self) -> CheckResult {
         self.check_catches_up(180 * SECOND_US)?;
         self.clients.stop();
         let volume = self.volume();

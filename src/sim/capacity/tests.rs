@@ -200,7 +200,7 @@ fn a_leader_start_that_fits_into_the_trial_causes_no_leadership_transfer() {
 }
 
 #[test]
-fn groups_that_share_a_thread_settle_despite_a_long_leader_start() {
+fn groups_that_share_a_thread_converge_despite_a_long_leader_start() {
     passes(
         632,
         &[

@@ -419,7 +419,7 @@ impl SessionClients {
             _ => self.session_found(session, index, &wrong)?,
         }
         if let Answer::Applied(_) | Answer::NotKept = answer {
-            self.settle(session, acked_below, index);
+            self.note_acked_below(session, acked_below, index);
             let floor = self.commands[command as usize].floor;
             if applied_index
                 .is_none_or(|applied_index| applied_index <= floor || applied_index > index)
@@ -509,7 +509,7 @@ impl SessionClients {
 
     /// From `index` on the session knows `acked_below`: commands that were given up below it must
     /// not be applied any more.
-    fn settle(&mut self, session: u32, acked_below: Sequence, index: Index) {
+    fn note_acked_below(&mut self, session: u32, acked_below: Sequence, index: Index) {
         for &command in &self.sessions[session as usize].given_up {
             let tracked = &mut self.commands[command as usize];
             if tracked.sequence < acked_below {

@@ -24,8 +24,8 @@
 //! | *no command is needed* | one proper move (`moves.rs`) on a site that was right | every move after any rollback or skipped command; an empty clone at an address that any server lists for its id, even a stopped one |
 //! | *advice is safe to obey*: no step gives up a directory that serves, or data that only have to be mounted (`advice.rs`) | an obeyed step | the directory of a node that a reset has excluded |
 //! | *the operator can put things right* (`remedies.rs`) | a repair | a remedy may stop the cluster beside, or found either cluster anew |
-//! | *a settled group is not stopped*: no holder of one of its voter records is excluded (`meetings.rs`, like the next rows) | the directory of a voter record runs after a probe | the operator's reset on a member's directory; a rollback; a holder whose log lacks its voter record, as an empty one does; a joint change of the members |
-//! | *a settled majority serves* | after a probe, the directories of most voter records run at their addresses, and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was settled |
+//! | *an established group is not stopped*: no holder of one of its voter records is excluded (`meetings.rs`, like the next rows) | the directory of a voter record runs after a probe | the operator's reset on a member's directory; a rollback; a holder whose log lacks its voter record, as an empty one does; a joint change of the members |
+//! | *an established majority serves* | after a probe, the directories of most voter records run at their addresses, and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was established |
 //! | *a meeting is not silent*: both nodes show a refusal | two nodes of different histories have met on a site that is not right, and one has the other's id and address as a voter | a node that is excluded or has changed its history since |
 //! | *no group serves over another one's data* at an open voter record, or as the only voter where a serving group has a voter record | two histories have met in that way | the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
 //! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a running node of a site that is right | an id that another running process has |
@@ -64,7 +64,7 @@ use crate::types::Member;
 
 /// Time without faults in which a site has done what it does by itself: a start, a bootstrap, and a
 /// few elections.
-const SETTLES_US: u64 = 3_000_000;
+const CONVERGES_US: u64 = 3_000_000;
 /// A site that is not right is looked at again after so long.
 const PROBE_US: u64 = 4 * ELECTION_US;
 
@@ -470,7 +470,7 @@ impl Site<'_> {
             .filter(|server| server.running.is_none() && server.is_on());
         let started_us = starts.map(|server| server.start_us).max();
         self.run_for(started_us.map_or(0, |it| it.saturating_sub(self.now_us)))?;
-        let until_us = self.now_us + SETTLES_US;
+        let until_us = self.now_us + CONVERGES_US;
         self.network.state().forget_introductions();
         let mut rivals = Vec::new();
         loop {
@@ -493,7 +493,7 @@ impl Site<'_> {
             trace!(self, "wrong: {wrong:?}");
             self.check_rivals(&rivals)?;
             self.count_holders();
-            self.check_settled_groups()?;
+            self.check_established_groups()?;
             if wrong.is_none() {
                 self.check_agreement()?;
                 self.check_alarms()?;

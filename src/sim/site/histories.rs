@@ -61,13 +61,13 @@ pub(super) struct History {
 }
 
 impl History {
-    /// The voters, if the group is *settled*: it has several, all voter records are held, and a
+    /// The voters, if the group is *established*: it has several, all voter records are held, and a
     /// client has written to it.
-    pub(super) fn settled_voters(&self) -> Option<Vec<&storage::Member>> {
+    pub(super) fn established_voters(&self) -> Option<Vec<&storage::Member>> {
         self.held_voters().filter(|_| !self.committed.joint)
     }
 
-    /// The voters, if the group is settled but for a joint change of the members.
+    /// The voters, if the group is established but for a joint change of the members.
     pub(super) fn held_voters(&self) -> Option<Vec<&storage::Member>> {
         let voters = Vec::from_iter(self.committed.members().iter().filter(|it| it.voter));
         let are_held = voters.iter().all(|it| it.incarnation.is_some());

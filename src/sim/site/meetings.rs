@@ -31,7 +31,7 @@ impl Site<'_> {
             return Ok(());
         };
         let is_ordered = cause == ExclusionCause::Reset && of.was_reset;
-        // The group may have become settled since the stop, which was checked then.
+        // The group may have become established since the stop, which was checked then.
         let is_new = !server
             .running
             .as_ref()
@@ -60,7 +60,7 @@ impl Site<'_> {
     }
 
     /// The site has had time without faults, and was probed.
-    pub(super) fn check_settled_groups(&mut self) -> CheckResult {
+    pub(super) fn check_established_groups(&mut self) -> CheckResult {
         for (number, of) in self.histories.iter().enumerate() {
             let Some(voters) = of.held_voters() else {
                 continue;
@@ -80,7 +80,7 @@ impl Site<'_> {
             if 2 * running.clone().filter(lists_rightly).count() <= voters.len() {
                 continue;
             }
-            // `check_stop` allows an exclusion only before the group is settled.
+            // `check_stop` allows an exclusion only before the group is established.
             let holders = running.filter(|it| {
                 it.running.as_ref().is_some_and(|it| !it.is_excluded) && is_holder(of, it)
             });
@@ -206,7 +206,7 @@ impl Site<'_> {
         let (one, other) = (&self.servers[a], &self.servers[b]);
         let voter_record = voter_record_for(one, other).expect("the servers are rivals");
         let is_serving = self.served[b] == Some(theirs);
-        let (unsettled, settled) = match voter_record.incarnation {
+        let (unestablished, established) = match voter_record.incarnation {
             Incarnation::NONE if !self.has_data(other, theirs) => return Ok(true),
             Incarnation::NONE if !is_serving && self.histories[ours].begin == Begin::Restored => {
                 return Ok(false);
@@ -215,15 +215,16 @@ impl Site<'_> {
             _ if is_serving && other.dir.members.is_only_voter(voter_record.id) => (theirs, ours),
             _ => return Ok(true),
         };
-        let mut ancestors = std::iter::successors(Some(unsettled), |it| self.histories[*it].parent);
-        if ancestors.any(|it| it == settled) {
+        let mut ancestors =
+            std::iter::successors(Some(unestablished), |it| self.histories[*it].parent);
+        if ancestors.any(|it| it == established) {
             return Ok(false);
         }
         if !one.cluster.is_empty() && !other.cluster.is_empty() && one.cluster != other.cluster {
             self.counts.add("exempt: clusters with different names met");
             return Ok(false);
         }
-        let facts = format!("history {unsettled} does, beside {settled}");
+        let facts = format!("history {unestablished} does, beside {established}");
         violation(names::NO_SERVICE_OVER_DATA, facts).map(|()| true)
     }
 
@@ -244,8 +245,8 @@ fn runs_voter_record(voters: &[&storage::Member], server: &Server) -> bool {
     server.running.is_some() && voters.iter().any(is_own)
 }
 
-/// Whether the group is settled, and the server runs the directory of one of its voter records, at
-/// its recorded address.
+/// Whether the group is established, and the server runs the directory of one of its voter records,
+/// at its recorded address.
 fn is_holder(of: &History, server: &Server) -> bool {
     let dir = &server.dir;
     let is_own =
@@ -254,7 +255,7 @@ fn is_holder(of: &History, server: &Server) -> bool {
         dir.members.history == of.key.1 && dir.members.members().iter().any(|it| is_own(&it));
     has_voter_record
         && of
-            .settled_voters()
+            .established_voters()
             .is_some_and(|voters| voters.iter().any(is_own))
 }
 

@@ -296,7 +296,7 @@ impl<'a> Site<'a> {
         );
         let conduct = self.found()?;
         let needs_no_command = self.count_move(conduct);
-        let mut was_right = self.settle(needs_no_command, false)?;
+        let mut was_right = self.converge(needs_no_command, false)?;
         let rounds = self.rng.between(1, 4);
         for round in 1..=rounds {
             self.is_calm = false;
@@ -307,7 +307,7 @@ impl<'a> Site<'a> {
                 needs_no_command = was_right && moves == 1 && self.count_move(conduct);
                 self.pause()?;
             }
-            was_right = self.settle(needs_no_command, round == rounds)?;
+            was_right = self.converge(needs_no_command, round == rounds)?;
         }
         Ok(())
     }
@@ -323,7 +323,7 @@ impl<'a> Site<'a> {
     }
 
     /// Ends the faults, checks the site, and mostly puts it right. Returns whether it is right.
-    fn settle(&mut self, needs_no_command: bool, is_last: bool) -> Result<bool, Violation> {
+    fn converge(&mut self, needs_no_command: bool, is_last: bool) -> Result<bool, Violation> {
         self.calm_down()?;
         let wrong = self.check_calm_site()?;
         match wrong {

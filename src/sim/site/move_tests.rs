@@ -68,7 +68,7 @@ fn a_moved_node_does_not_commit_its_own_move() -> CheckResult {
     );
     assert!(status.applied < status.members.index);
     site.network.state().partition(0);
-    site.settle(false, true).map(drop)
+    site.converge(false, true).map(drop)
 }
 
 /// The second move needs the first mover, which does not have its own move yet. The leader's stored
@@ -88,7 +88,7 @@ fn a_moved_node_that_lags_counts_during_the_next_move() -> CheckResult {
     assert!(status.applied < status.members.index);
     site.cut_power(leader)?;
     site.restart_all(&[0, 1, 2], &site.wanted_list())?;
-    site.settle(true, true).map(drop)
+    site.converge(true, true).map(drop)
 }
 
 /// The entry that takes the change back keeps the new address.

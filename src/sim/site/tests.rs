@@ -96,9 +96,10 @@ fn an_empty_node_that_is_outranked_twice_still_waits_to_join() {
     assert!(passes(684).counts.of("path: node gave up founding") > 0);
 }
 
-/// The first leader stops at a meeting, and the other initial members go on and settle the group.
+/// The first leader stops at a meeting, and the other initial members go on and establish the
+/// group.
 #[test]
-fn a_node_that_stopped_before_its_group_was_settled_is_no_part_of_a_majority() {
+fn a_node_that_stopped_before_its_group_was_established_is_no_part_of_a_majority() {
     let counts = passes(8_600_015).counts;
     assert!(counts.of("path: excluded, founded over a member") > 0);
 }
@@ -127,7 +128,7 @@ fn a_new_node_at_a_reused_address_that_has_joined_the_former_cluster_is_brought_
     site.network.state().partition(0b110 << OWN);
     site.restart_all(&beside[..1], &list)?;
     site.run_for(5_000_000)?;
-    site.settle(false, true)?;
+    site.converge(false, true)?;
     let remedy = "remedy: node beside taken out of the site's group";
     assert!(site.counts.of(remedy) > 0);
     Ok(())
@@ -139,7 +140,7 @@ fn the_members_follow_the_list_after_a_reset_that_consensus_is_slow_to_finish() 
     let mut site = site_of_three(|plan| plan.follows);
     site.calm_down()?;
     site.restart_all(&[0, 1, 2], &site.wanted_list())?;
-    site.settle(true, true)?;
+    site.converge(true, true)?;
     site.stop(1)?;
     site.stop(2)?;
     site.wanted = vec![0, 3, 4];
@@ -180,7 +181,7 @@ fn returns_after_any_power_cut(fits: fn(&Plan) -> bool, rejoins: bool) -> CheckR
         let mut site = site_of_three(fits);
         site.calm_down()?;
         site.restart_all(&[0, 1, 2], &site.wanted_list())?;
-        site.settle(true, true)?;
+        site.converge(true, true)?;
         site.empty_directory(2)?;
         site.servers[2].dir.rejoins = rejoins;
         site.start(2)?;
@@ -197,7 +198,7 @@ fn returns_after_any_power_cut(fits: fn(&Plan) -> bool, rejoins: bool) -> CheckR
             assert!(site.now_us < until_us, "it has not become a voter");
             site.run_for(10_000)?;
         }
-        site.settle(true, true)?;
+        site.converge(true, true)?;
     }
     panic!("it has never become a voter before the power cut");
 }
@@ -253,7 +254,7 @@ fn a_node_whose_reset_was_interrupted_stops_for_that_of_another_member() -> Chec
     site.run_for(3_000_000)?;
     assert!(site.counts.of(path) > 0);
     assert!(site.status(2).is_some_and(|it| it.excluded.is_some()));
-    site.settle(false, true).map(drop)
+    site.converge(false, true).map(drop)
 }
 
 /// The only voter returns from a copy that was made between the restore and its first start.
@@ -331,7 +332,7 @@ fn a_cluster_beside_gets_back_an_open_voter_record_that_a_node_of_the_site_has_t
         site.servers[1].dir.incarnation
     );
     site.restart_all(&[OWN + 1], &list)?;
-    site.settle(false, true)?;
+    site.converge(false, true)?;
     let remedy = "remedy: node beside removed and added again";
     assert!(site.counts.of(remedy) > 0);
     assert_eq!(
@@ -375,7 +376,7 @@ fn a_cluster_beside_that_serves_gets_back_a_node_that_has_joined_the_site() -> C
     site.restart_all(&[0, 2], &outdated)?;
     site.run_for(5_000_000)?;
     assert_eq!(site.servers[stray].dir.history, Some(0));
-    site.settle(false, true)?;
+    site.converge(false, true)?;
     let remedy = "remedy: node beside taken out of the site's group";
     assert!(site.counts.of(remedy) > 0);
     assert_eq!(site.counts.of("remedy: cluster beside resumed"), 0);

@@ -69,7 +69,7 @@ impl World<'_> {
                 if self.groups[group].awaits_operator {
                     return self.groups[group].clients.open() == 0;
                 }
-                last.is_some_and(|op| self.is_done(group, op)) && self.is_settled(group)
+                last.is_some_and(|op| self.is_done(group, op)) && self.has_converged(group)
             };
             let Some(unfinished) = last.iter().enumerate().position(|one| !is_over(one)) else {
                 break;
@@ -326,7 +326,7 @@ impl World<'_> {
     }
 
     /// No change of the members is in progress, and nodes that were removed know it.
-    fn are_members_settled(&self, group: usize, leader: Replica) -> bool {
+    fn are_members_final(&self, group: usize, leader: Replica) -> bool {
         let state = &self.groups[group];
         let Some(operator) = &state.operator else {
             return true;
@@ -361,7 +361,7 @@ impl World<'_> {
 
     /// No request is open, every rejoining node has recovered its data, and all intact nodes are
     /// healthy and have applied the same entries.
-    fn is_settled(&self, group: usize) -> bool {
+    fn has_converged(&self, group: usize) -> bool {
         let (clients, reference) = (&self.groups[group].clients, &self.groups[group].reference);
         // Queries through the log may follow the last entry of the reference history.
         let committed = self.groups[group].raft.leadership.committed();
@@ -374,7 +374,7 @@ impl World<'_> {
         let must_rejoin = self.groups[group].raft.members.has_initial_members();
         clients.open() + clients.unresolved() == 0
             && self.leader(group).is_some_and(|leader| {
-                self.are_members_settled(group, leader) && self.is_preferred(group, leader)
+                self.are_members_final(group, leader) && self.is_preferred(group, leader)
             })
             && committed >= reference.lock().last()
             && !(must_rejoin && self.is_any_damaged(group, |how| how == Damage::Rejoining))

@@ -162,7 +162,8 @@ impl World<'_> {
     fn reset_while_stopped(&mut self, at: Replica) -> CheckResult {
         self.end_host(at.host, ProcessEnd::Killed)?;
         if self.fault_free {
-            self.end_faults_of(at.host)?; // A restart may take longer than the group has to settle.
+            // A restart may take longer than the group has to converge.
+            self.end_faults_of(at.host)?;
         }
         let node = &self.nodes[at];
         node.disk.hold_flushes(false);

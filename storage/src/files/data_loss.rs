@@ -207,7 +207,7 @@ pub(crate) fn begin_giving_up<D: Dir>(
 }
 
 /// Whether the file, which exists, is left from an interrupted giving up. A start has to remove it:
-/// the node knows no members any more, so it could never settle a lost vote.
+/// the node knows no members any more, so it could never resolve a lost vote.
 pub(crate) fn is_leftover<D: Dir>(dir: &D, incarnation: Incarnation) -> Result<bool, StorageError> {
     // Earlier releases set no mark, but the file of a replacement is as old as its directory.
     let is_older = |(loss, progress): (DataLoss, u8)| progress & GIVING_UP != 0 || loss.replaces;

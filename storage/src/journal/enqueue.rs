@@ -80,7 +80,7 @@ impl<D: Dir> Inner<D> {
                 && is_submitted,
             seals_another: seals && state.live.void_below() < history.sealed_below,
             has_flag: history.flag.is_set(),
-            has_entries: !state.live.is_settled() && flush.files.iter().any(has_entries),
+            has_entries: !state.live.is_clean() && flush.files.iter().any(has_entries),
         };
         let decision = decide(facts);
         let route = decision.route;

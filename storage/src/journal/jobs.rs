@@ -1,4 +1,4 @@
-//! The journal's jobs on its files: creating them, writing a batch, settling, and closing.
+//! The journal's jobs on its files: creating them, writing a batch, syncing when idle, and closing.
 //! `thread.rs` decides when.
 
 use std::io;
@@ -110,10 +110,10 @@ impl<D: Dir> Inner<D> {
 
     /// For idle moments, called again and again: writes everything back, and then marks the entries
     /// as void. The next start has nothing to do then, and no log's file stays open here.
-    pub(super) fn settle(self: &Arc<Self>) {
+    pub(super) fn sync_idle(self: &Arc<Self>) {
         let mut state = self.lock_state();
         let next = state.sequence.next();
-        if state.live.is_settled() || !state.status.is_in_use() {
+        if state.live.is_clean() || !state.status.is_in_use() {
             return;
         }
         if state.live.written_back() < next {

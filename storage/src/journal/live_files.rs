@@ -72,7 +72,7 @@ impl<F: File> LiveFiles<F> {
     }
 
     /// Whether a replay would find nothing to do.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_clean(&self) -> bool {
         self.files.is_empty()
     }
 

@@ -140,8 +140,8 @@ impl<D: Dir> SteppedJournal<D> {
     }
 
     /// Whether a replay would find nothing to do.
-    pub fn is_settled(&self) -> bool {
-        self.inner().lock_state().live.is_settled()
+    pub fn is_clean(&self) -> bool {
+        self.inner().lock_state().live.is_clean()
     }
 }
 

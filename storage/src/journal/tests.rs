@@ -51,8 +51,8 @@ pub(crate) fn on_memory(dir: &Journaled<Memory>) -> &Memory {
 }
 
 /// Takes the steps of an idle journal: a write-back, a batch that says so, and one that vouches.
-fn settle(inner: &Arc<Inner<Memory>>) {
-    (0..2).for_each(|_| inner.settle());
+fn sync_until_clean(inner: &Arc<Inner<Memory>>) {
+    (0..2).for_each(|_| inner.sync_idle());
     (0..2).for_each(|_| inner.turn(true));
 }
 
@@ -133,7 +133,7 @@ fn story(groups: &mut [Group]) -> Result<(), StorageError> {
                 group.acknowledged.retain(|(index, _)| *index <= kept);
                 group.log.truncate_after(kept)?;
             }
-            3 => group.log.settle()?,
+            3 => group.log.sync_idle()?,
             4 => {
                 let index = group.log.durable();
                 take(&group.log.snapshots(), index, 1, 100)?;
@@ -298,7 +298,7 @@ fn zeros_fill_the_piece_that_a_write_begins_and_stay_out_of_the_journal() {
 fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
     type Flush = fn(&mut Group) -> Result<(), StorageError>;
     let ways: [(&str, Flush); 3] = [
-        ("by its log", |group| group.log.settle()),
+        ("by its log", |group| group.log.sync_idle()),
         ("beside a batch", |group| group.commit(7, 3000)),
         ("by the journal", |_| Ok(())),
     ];
@@ -331,7 +331,7 @@ fn a_file_that_the_disk_fails_to_write_loses_nothing_and_stops_no_other_log() {
 fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal() {
     type Leave = fn(&mut [Group]) -> Result<(), StorageError>;
     let ways: [(&str, bool, Leave); 3] = [
-        ("by its log", false, |groups| groups[0].log.settle()),
+        ("by its log", false, |groups| groups[0].log.sync_idle()),
         ("beside a batch", false, |groups| groups[0].commit(7, 3000)),
         ("by the journal", true, |groups| {
             (0..2).try_for_each(|_| groups[1].commit(1, 8))
@@ -341,7 +341,7 @@ fn a_late_write_back_does_not_take_the_error_of_a_file_that_has_left_the_journal
         let (memory, mut groups) = journaled();
         let inner = groups[0].log.dir.journal().0.clone();
         if is_written_back {
-            inner.settle();
+            inner.sync_idle();
         }
         let below = inner.lock_state().sequence.next() + 100;
         let mut listed = Vec::new();
@@ -540,7 +540,7 @@ fn a_damaged_batch_without_entries_does_not_hide_the_next_one() {
     let inner = &groups[0].log.dir.journal().0;
     // The thread confirms its batch by a batch without entries.
     inner.lock_state().flights.set_takes_direct(false);
-    settle(inner);
+    sync_until_clean(inner);
     groups[0].commit(1, 8).expect("durable");
     let left = memory.power_cut(Loss::All);
     let damage_last_but_one = |bytes: &mut [u8]| {
@@ -579,10 +579,10 @@ fn logs_that_close_with_their_host_leave_their_entries_to_the_journal() {
     let dir = groups[0].log.dir.clone();
     dir.journal().begin_close();
     for group in &mut groups {
-        group.log.start_settle().expect("begun");
+        group.log.start_idle_sync().expect("begun");
         group.wait().expect("durable");
         let before = memory.steps();
-        group.log.settle().expect("settled");
+        group.log.sync_idle().expect("settled");
         assert_eq!(memory.steps(), before, "no flush for each log");
     }
     judge(&groups, &memory.power_cut(Loss::All), "while it closes");
@@ -594,14 +594,14 @@ fn logs_that_close_with_their_host_leave_their_entries_to_the_journal() {
 fn a_closed_log_is_complete_without_the_journal() {
     let (memory, mut groups) = journaled();
     let mut group = groups.remove(0);
-    group.log.start_settle().expect("begun");
+    group.log.start_idle_sync().expect("begun");
     group.log.close().expect("closed");
     let alone = memory.power_cut(Loss::All).folder("group-1");
     assert_eq!(open(&alone).contents(), group.acknowledged);
 }
 
 #[test]
-fn an_idle_journal_settles_however_full_it_is() {
+fn an_idle_journal_becomes_clean_however_full_it_is() {
     for rounds in 1..32 {
         let memory = Memory::new(1);
         let mut groups = open_all(&memory).expect("new directories");
@@ -609,11 +609,8 @@ fn an_idle_journal_settles_however_full_it_is() {
             groups[0].commit(1, 8).expect("durable");
         }
         let inner = &groups[0].log.dir.journal().0;
-        settle(inner);
-        assert!(
-            inner.lock_state().live.is_settled(),
-            "after {rounds} flushes"
-        );
+        sync_until_clean(inner);
+        assert!(inner.lock_state().live.is_clean(), "after {rounds} flushes");
         groups[0].commit(1, 8).expect("durable");
         judge(&groups, &memory.power_cut(Loss::All), "used again");
     }
@@ -655,7 +652,7 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
     let second = "group-1/log/0000000000000002.seg";
     let on_disk = memory.power_cut(Loss::All).open(second).expect("a spare");
     memory.fail_next_flush(second).expect("it is there");
-    group.log.settle().expect_err("the flush fails");
+    group.log.sync_idle().expect_err("the flush fails");
     let evict = |cached: &mut [u8]| on_disk.read_at(0, cached).expect("read");
     memory.damage(second, evict).expect("it is there");
     let dir = group.log.dir.clone();
@@ -672,12 +669,12 @@ fn a_log_does_not_reopen_without_a_segment_that_only_the_journal_has() {
 fn no_damaged_batch_brings_back_a_vote_that_was_replaced_without_the_journal() {
     type Leave = fn(&Arc<Inner<Memory>>, &mut [Group]);
     let ways: [(&str, Leave); 3] = [
-        ("when idle", |inner, _| settle(inner)),
+        ("when idle", |inner, _| sync_until_clean(inner)),
         ("by its own flush", |_, groups| {
             groups[0].log.dir.leave_journal().expect("flushed");
         }),
         ("by a batch of another log", |inner, groups| {
-            inner.settle();
+            inner.sync_idle();
             groups[1].commit(1, 8).expect("durable");
         }),
     ];

@@ -1,7 +1,7 @@
 //! Stores the commit index beside the log (`files/commit.rs`).
 //!
-//! Saving it is a write without a flush, so it outlasts the process at once. It is durable when the
-//! log has settled or closed.
+//! Saving it is a write without a flush, so it outlasts the process at once. It is durable after an
+//! idle sync, or the close of the log.
 
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;

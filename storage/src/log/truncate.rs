@@ -158,7 +158,7 @@ impl<D: Dir> Log<D> {
     }
 
     /// Records, durably, that the loss recovery has ended: the log is complete again, and the vote
-    /// is settled ([`DataLoss`](crate::DataLoss)).
+    /// is resolved ([`DataLoss`](crate::DataLoss)).
     ///
     /// Waits until the refetched records are durable.
     ///

@@ -9,7 +9,7 @@ use crate::medium::File;
 use crate::medium::pool::Pool;
 use crate::medium::ticket::{Request, Ticket};
 
-/// The threads for a single log. Settling a log flushes two files, and the log's next records must
+/// The threads for a single log. An idle sync flushes two files, and the log's next records must
 /// not wait for those flushes.
 const THREADS: usize = 3;
 

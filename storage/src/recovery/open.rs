@@ -403,7 +403,7 @@ impl<D: Dir> Opening<D> {
             Some(unfinished) => Recovery::without_log(self.reset_target(unfinished)?),
             None => self.recover()?,
         };
-        let snapshot_decisions = self.snapshots.settle()?;
+        let snapshot_decisions = self.snapshots.apply_decisions()?;
         let mut loaded = match recovery {
             Recovery {
                 log: Some(loaded),

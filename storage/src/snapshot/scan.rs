@@ -153,7 +153,7 @@ impl<D: Dir> FolderScan<D> {
     }
 
     /// Carries out the decisions: sets damaged snapshots aside, and removes unfinished ones.
-    pub(crate) fn settle(&mut self) -> Result<Vec<Decision>, StorageError> {
+    pub(crate) fn apply_decisions(&mut self) -> Result<Vec<Decision>, StorageError> {
         // Only the last one set aside is kept: the newest.
         for (id, _) in self.bad.iter().rev() {
             self.snapshots.reject(*id)?;

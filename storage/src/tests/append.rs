@@ -267,18 +267,18 @@ fn a_closed_log_on_real_files_survives_with_every_flush_method() {
 }
 
 #[test]
-fn after_settling_the_marker_says_that_everything_is_durable() {
+fn after_an_idle_sync_the_marker_says_that_everything_is_durable() {
     let memory = Memory::new(1);
     let mut log = open(&memory);
     log.append_some(5, 1, 100);
     let steps = memory.steps();
-    log.settle().expect("not while something waits");
+    log.sync_idle().expect("not while something waits");
     assert_eq!(memory.steps(), steps);
     log.flush();
     let steps = memory.steps();
-    log.settle().expect("written and flushed");
+    log.sync_idle().expect("written and flushed");
     assert_eq!(memory.steps(), steps + 2);
-    log.settle().expect("once is enough");
+    log.sync_idle().expect("once is enough");
     assert_eq!(memory.steps(), steps + 2);
     // The last record is damaged. It was durable, and the marker says so.
     let at = (log.tail - 8) as usize;
@@ -292,16 +292,16 @@ fn after_settling_the_marker_says_that_everything_is_durable() {
 }
 
 #[test]
-fn settling_does_not_wait_for_the_disk() {
+fn an_idle_sync_does_not_wait_for_the_disk() {
     let memory = Memory::new(1);
     let mut log = open(&memory);
     log.append_some(5, 1, 100);
     log.vote_for(3, 1);
-    assert!(!log.start_settle().expect("something waits for a flush"));
+    assert!(!log.start_idle_sync().expect("something waits for a flush"));
     log.flush();
     memory.hold_flushes(true);
     let syncs = memory.counts().syncs;
-    assert!(log.start_settle().expect("started"));
+    assert!(log.start_idle_sync().expect("started"));
     assert_eq!(log.poll_flush().expect("no error"), FlushState::Running);
     // A record that arrives meanwhile replaces the marker, and is not reported as durable.
     log.append_some(1, 1, 100);
@@ -310,9 +310,9 @@ fn settling_does_not_wait_for_the_disk() {
     assert_eq!(log.poll_flush().expect("flushed"), FlushState::Done);
     assert_eq!((memory.counts().syncs, log.durable()), (syncs, 5));
     log.flush();
-    assert!(log.start_settle().expect("started"));
+    assert!(log.start_idle_sync().expect("started"));
     poll_until_done(&mut log);
-    assert!(!log.start_settle().expect("once is enough"));
+    assert!(!log.start_idle_sync().expect("once is enough"));
     let at = (log.tail - 8) as usize;
     let left = memory.power_cut(Loss::All);
     left.damage("log/0000000000000001.seg", |bytes| bytes[at] ^= 1)

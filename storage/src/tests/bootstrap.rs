@@ -56,7 +56,7 @@ fn open_damaged(
     let (mut log, _) = open_bootstrapped(&memory, initial_membership);
     log.append_some(10, 1, 100);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     if let Some(membership) = snapshot {
         let meta = SnapshotMeta {
             membership,

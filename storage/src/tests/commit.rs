@@ -6,7 +6,8 @@ use crate::files::meta::{META_NAME, SLOT_STEP};
 use crate::log::segment::{RECORDS_AT, segment_name};
 use crate::simulated::memory::{Fault, Loss};
 
-/// A settled log with the records 1 to 5 of term 1 and 6 to 10 of term 2, committed up to this one.
+/// A log after an idle sync, with the records 1 to 5 of term 1 and 6 to 10 of term 2, committed up
+/// to this one.
 fn committed_to(index: u64) -> (Memory, Log<Memory>) {
     let memory = Memory::new(1);
     let mut log = open(&memory);
@@ -14,7 +15,7 @@ fn committed_to(index: u64) -> (Memory, Log<Memory>) {
     log.append_some(5, 2, 100);
     log.flush();
     log.save_commit(index).expect("written");
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     (memory, log)
 }
 
@@ -23,7 +24,7 @@ fn after(memory: &Memory, loss: Loss) -> u64 {
 }
 
 #[test]
-fn the_commit_index_needs_no_flush_and_is_durable_when_the_log_settles() {
+fn the_commit_index_needs_no_flush_and_is_durable_after_an_idle_sync() {
     let (memory, mut log) = committed_to(0);
     assert_eq!(after(&memory, Loss::All), 0);
     assert!(log.save_commit(4).expect("written") && !log.is_dirty());
@@ -31,11 +32,11 @@ fn the_commit_index_needs_no_flush_and_is_durable_when_the_log_settles() {
         (after(&memory, Loss::Nothing), after(&memory, Loss::All)),
         (4, 0)
     );
-    assert!(log.start_settle().expect("started"));
+    assert!(log.start_idle_sync().expect("started"));
     log.wait_flush().expect("flushed");
     assert_eq!(after(&memory, Loss::All), 4);
     assert!(!log.save_commit(3).expect("nothing to do"));
-    assert!(!log.start_settle().expect("nothing to do"));
+    assert!(!log.start_idle_sync().expect("nothing to do"));
     log.save_commit(8).expect("written");
     log.close().expect("closed");
     assert_eq!(after(&memory, Loss::All), 8);

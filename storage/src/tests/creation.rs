@@ -84,7 +84,7 @@ fn a_directory_has_given_up_bootstrapping_as_a_whole_or_not_at_all() {
     });
 }
 
-/// A node that waits to join knows no voter, so it could never settle a lost vote.
+/// A node that waits to join knows no voter, so it could never resolve a lost vote.
 #[test]
 fn a_loss_ends_exactly_when_the_directory_has_given_up_bootstrapping() {
     let with_lost_records = |dir: &Memory| {

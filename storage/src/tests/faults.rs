@@ -17,7 +17,7 @@ fn assert_poisoned(log: &mut Log<Memory>, first: &StorageError) {
         log.start_flush().err(),
         log.poll_flush().err(),
         log.wait_flush().err(),
-        log.settle().err(),
+        log.sync_idle().err(),
         log.purge_before(1).err(),
         log.failed().cloned(),
     ];
@@ -76,7 +76,7 @@ impl Session {
         self.truncate(21)?;
         self.append(2, 2, 700)?;
         self.flush()?;
-        self.log.settle()?;
+        self.log.sync_idle()?;
         self.append(25, 3, 700)?;
         self.vote(3)?;
         self.flush()
@@ -209,7 +209,7 @@ fn a_recovered_seal_is_durable_even_after_a_failed_flush() {
 
 #[test]
 fn a_vote_survives_bit_rot_in_either_copy() {
-    let quiet: fn(&mut Log<Memory>) = |log| log.settle().expect("sound");
+    let quiet: fn(&mut Log<Memory>) = |log| log.sync_idle().expect("sound");
     let busy: fn(&mut Log<Memory>) = |log| {
         log.append_some(1, 9, 10);
         log.flush();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::SystemTime;
 
-use super::rot::{every_byte, flip, open_small, open_with, settled, settled_small};
+use super::rot::{every_byte, flip, open_small, open_with, small_synced_log, synced_log};
 use super::*;
 use crate::Disk;
 use crate::IdentityFile;
@@ -34,7 +34,7 @@ fn dumped<D: Dir>(dir: &D, from: u64, to: u64) -> Vec<Option<u64>> {
 
 #[test]
 fn an_intact_directory_has_no_damage() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (last, borders) = (
         log.last(),
         [log.segments[1].view.base, log.segments[2].view.base],
@@ -102,7 +102,7 @@ fn an_intact_directory_has_no_damage() {
 
 #[test]
 fn damage_is_located_and_records_after_it_are_dumped() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let last = log.last();
     let at = log.segments[0].view.seek(5, u64::MAX).expect("there").1;
     let left = memory.power_cut(Loss::All);
@@ -152,7 +152,7 @@ fn a_torn_tail_is_not_damage() {
 
 #[test]
 fn a_directory_in_loss_recovery_is_reported() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let last = log.last();
     let left = memory.power_cut(Loss::All);
     flip(&left, &segment_name(2), 20);
@@ -180,7 +180,7 @@ fn a_missing_directory_is_an_error_and_an_empty_one_is_not() {
 
 #[test]
 fn the_prediction_matches_the_next_start_for_any_damaged_byte() {
-    let (memory, log) = settled_small();
+    let (memory, log) = small_synced_log();
     log.close().expect("closed");
     let mut wrong = 0;
     every_byte(&memory, |name, at, left| {
@@ -256,7 +256,7 @@ fn inspecting_an_open_log_changes_no_file() {
     let mut log = open(&Disk::new(dir.path()));
     log.append_some(60, 1, 500);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     // The next segment is preallocated in the background. Until it has its name, files change
     // without our doing.
     let segments = || {

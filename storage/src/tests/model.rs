@@ -27,8 +27,8 @@ enum Op {
     PollFlush,
     HoldFlushes(bool),
     Flush,
-    Settle,
-    StartSettle,
+    SyncIdle,
+    StartIdleSync,
     /// Truncates this many records.
     Truncate(u64),
     /// Takes a snapshot, and purges up to this many records before the last.
@@ -59,8 +59,8 @@ fn ops(with_power_cuts: bool, scale: usize) -> impl Strategy<Value = Vec<Op>> {
         3 => Just(Op::PollFlush),
         1 => any::<bool>().prop_map(Op::HoldFlushes),
         2 => Just(Op::Flush),
-        1 => Just(Op::Settle),
-        1 => Just(Op::StartSettle),
+        1 => Just(Op::SyncIdle),
+        1 => Just(Op::StartIdleSync),
         2 => (1..30_u64).prop_map(Op::Truncate),
         1 => (0..40_u64).prop_map(Op::Purge),
         1 => (1..12_u64, any::<bool>(), any::<bool>())
@@ -200,10 +200,10 @@ impl<D: Medium> Session<'_, D> {
                 self.log().append_runs(count, term, len);
                 self.model.terms.extend((0..count).map(|_| term));
             }
-            Op::StartFlush | Op::StartSettle => {
+            Op::StartFlush | Op::StartIdleSync => {
                 let begins = match op {
                     Op::StartFlush => self.log().start_flush(),
-                    _ => self.log().start_settle(),
+                    _ => self.log().start_idle_sync(),
                 };
                 if begins.expect("begins") {
                     assert!(self.flush.is_none(), "the last completion is unreported");
@@ -213,7 +213,7 @@ impl<D: Medium> Session<'_, D> {
             Op::PollFlush => self.finish_flush(false),
             Op::Flush => self.finish_flush(true),
             Op::HoldFlushes(hold) => self.dir.hold(hold),
-            Op::Settle => self.log().settle().expect("written"),
+            Op::SyncIdle => self.log().sync_idle().expect("written"),
             Op::Truncate(count) => self.truncate(count),
             Op::Reset {
                 ahead,

@@ -1,7 +1,7 @@
 //! Tests that a damaged record of an open log is repaired in place, or left as it is. Nothing gets
 //! worse.
 
-use super::rot::{flip, offset_of, open_with, settled};
+use super::rot::{flip, offset_of, open_with, synced_log};
 use super::*;
 use crate::Disk;
 use crate::log::segment::{RECORDS_AT, segment_name};
@@ -59,9 +59,9 @@ pub(super) fn repair_all<D: Dir, E: Dir>(
     all
 }
 
-/// The log of [`settled`], and the log of a peer with the same records.
+/// The log of [`synced_log`], and the log of a peer with the same records.
 fn two() -> (Memory, Log<Memory>, Log<Memory>) {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let peer = open_with(&memory.power_cut(Loss::All), false).expect("sound");
     (memory, log, peer.0)
 }
@@ -278,7 +278,7 @@ fn a_replaced_log_is_not_repaired() {
 
 #[test]
 fn a_record_source_sends_only_intact_and_permitted_records() {
-    let (memory, mut log) = settled();
+    let (memory, mut log) = synced_log();
     let last = log.last();
     let border = log.segments[1].view.base;
     let record_source = log.record_source();

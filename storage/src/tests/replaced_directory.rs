@@ -1,6 +1,6 @@
 //! Tests of new directories that replace a lost one (`Options::replaces`).
 
-use super::rot::{Opened, open_with, settled};
+use super::rot::{Opened, open_with, synced_log};
 use super::*;
 use crate::simulated::memory::{Fault, Loss};
 
@@ -45,7 +45,7 @@ fn a_replacement_directory_starts_loss_recovery() {
 
 #[test]
 fn an_existing_directory_is_not_declared_lost() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let last = log.last();
     drop(log);
     let (_, found) = open_replacement(&memory).expect("sound");

@@ -41,7 +41,7 @@ pub(super) fn offset_of<D: Dir>(log: &Log<D>, index: u64) -> u64 {
 
 /// Three segments of term 1, all durable, with a marker that says so; a vote in term 3, in both
 /// copies; two peers.
-pub(super) fn settled() -> (Memory, Log<Memory>) {
+pub(super) fn synced_log() -> (Memory, Log<Memory>) {
     let (memory, mut log) = three_segments();
     let mut peers = log.known_peers();
     peers
@@ -49,7 +49,7 @@ pub(super) fn settled() -> (Memory, Log<Memory>) {
         .expect("written");
     log.vote_for(3, 1);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     (memory, log)
 }
 
@@ -61,7 +61,7 @@ fn damage(found: &Recovered) -> (DataLoss, Damage) {
 
 #[test]
 fn a_damaged_record_is_cut_off_and_refetched() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (last, at) = (log.last(), offset_of(&log, 5));
     let left = memory.power_cut(Loss::All);
     flip(&left, &segment_name(1), at + 60);
@@ -129,7 +129,7 @@ fn a_torn_tail_needs_no_loss_recovery() {
 #[test]
 fn a_power_failure_before_any_step_of_loss_recovery_is_safe() {
     for what in ["record", "header", "first header", "all headers"] {
-        let (memory, log) = settled();
+        let (memory, log) = synced_log();
         let (last, border) = (log.last(), log.segments[1].view.base);
         let bad = memory.power_cut(Loss::All);
         let kept = match what {
@@ -181,7 +181,7 @@ fn a_power_failure_before_any_step_of_loss_recovery_is_safe() {
 
 #[test]
 fn a_power_failure_before_any_step_of_completing_loss_recovery_is_safe() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let bad = memory.power_cut(Loss::All);
     flip(&bad, &segment_name(1), offset_of(&log, 5));
     drop(open_after_loss(&bad));
@@ -207,7 +207,7 @@ fn a_power_failure_before_any_step_of_completing_loss_recovery_is_safe() {
 
 #[test]
 fn a_missing_segment_is_refetched() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (last, border) = (log.last(), log.segments[1].view.base);
     let left = memory.power_cut(Loss::All);
     left.remove(&segment_name(2)).expect("removed");
@@ -224,7 +224,7 @@ fn a_missing_segment_is_refetched() {
 
 #[test]
 fn a_log_without_segments_is_refetched() {
-    let (memory, _log) = settled();
+    let (memory, _log) = synced_log();
     let left = memory.power_cut(Loss::All);
     for name in left.list("log").expect("listed") {
         left.remove(&format!("log/{name}")).expect("removed");
@@ -272,7 +272,7 @@ fn a_shortened_segment_is_refetched() {
 
 #[test]
 fn a_damaged_seal_is_rewritten() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (last, border) = (log.last(), log.segments[1].view.base);
     let seal = log.segments[0]
         .view
@@ -298,7 +298,7 @@ fn a_damaged_seal_is_rewritten() {
 
 #[test]
 fn a_spare_with_a_damaged_header_is_no_loss() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let left = memory.power_cut(Loss::All);
     let spare = segment_name(log.segments[2].view.seq + 1);
     flip(&left, &spare, 14);
@@ -327,8 +327,8 @@ fn a_spare_with_a_damaged_header_is_no_loss() {
 }
 
 #[test]
-fn a_lost_vote_is_reported_until_it_is_settled() {
-    let (memory, log) = settled();
+fn a_lost_vote_is_reported_until_it_is_resolved() {
+    let (memory, log) = synced_log();
     let last = log.last();
     for missing in [false, true] {
         let bad = memory.power_cut(Loss::All);
@@ -358,7 +358,7 @@ fn a_lost_vote_is_reported_until_it_is_settled() {
                     voted_for: Some(NODE),
                 };
                 assert_eq!((found.vote, log.contents()), (vote, in_term(1, last, 1)));
-                // The node saves the vote that it settles with its peers.
+                // The node saves the vote that it has resolved with its peers.
                 log.vote_for(7, NODE.0);
                 log.flush();
                 let (mut log, found) = try_open(&left.power_cut(Loss::All)).expect("sound");
@@ -400,7 +400,7 @@ fn one_damaged_copy_of_the_vote_counts_as_a_lost_vote() {
 
 #[test]
 fn a_damaged_loss_file_means_that_everything_may_be_missing() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let bad = memory.power_cut(Loss::All);
     flip(&bad, &segment_name(1), offset_of(&log, 5));
     drop(open_after_loss(&bad));
@@ -423,7 +423,7 @@ fn a_damaged_loss_file_means_that_everything_may_be_missing() {
 
 #[test]
 fn an_identity_has_two_copies() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (identity, all) = (log.identity(), log.contents());
     let left = memory.power_cut(Loss::All);
     for at in [33, 4096 + 33] {
@@ -448,7 +448,7 @@ fn an_identity_has_two_copies() {
 fn damage_covered_by_a_snapshot_costs_nothing() {
     // Returns the damage found in a log with a snapshot at this index.
     let bad = |covered: fn(u64, u64) -> u64| {
-        let (memory, log) = settled();
+        let (memory, log) = synced_log();
         let (last, border) = (log.last(), log.segments[1].view.base);
         let covered = covered(border, last);
         take(&log.snapshots(), covered, 1, 100).expect("taken");
@@ -497,7 +497,7 @@ fn damage_covered_by_a_snapshot_costs_nothing() {
 
 #[test]
 fn a_gap_after_a_damaged_snapshot_is_refetched() {
-    let (memory, mut log) = settled();
+    let (memory, mut log) = synced_log();
     let (last, border) = (log.last(), log.segments[1].view.base);
     let id = take(&log.snapshots(), border + 1, 1, 100).expect("taken");
     assert_eq!(log.purge_before(border + 1).expect("purged"), border);
@@ -518,7 +518,7 @@ fn a_gap_after_a_damaged_snapshot_is_refetched() {
 fn an_unfinished_reset_with_a_damaged_snapshot_is_refetched() {
     // The power fails when the intent is durable and the new log is not.
     let left = (0..20).find_map(|step| {
-        let (memory, mut log) = settled();
+        let (memory, mut log) = synced_log();
         let at = log.last() + 10;
         let id = take(&log.snapshots(), at, 3, 100).expect("taken");
         memory.fail_at(memory.steps() + step, Fault::PowerOff);
@@ -574,8 +574,8 @@ pub(super) fn every_byte(dir: &Memory, mut visit: impl FnMut(&str, u64, Memory))
     visited
 }
 
-/// As [`settled`], with segments of 8 KiB.
-pub(super) fn settled_small() -> (Memory, Log<Memory>) {
+/// As [`synced_log`], with segments of 8 KiB.
+pub(super) fn small_synced_log() -> (Memory, Log<Memory>) {
     let memory = Memory::new(7);
     let mut log = open_small(&memory, false).expect("a new log").0;
     let mut peers = log.known_peers();
@@ -589,7 +589,7 @@ pub(super) fn settled_small() -> (Memory, Log<Memory>) {
     take(&log.snapshots(), 5, 1, 100).expect("taken");
     log.vote_for(3, 1);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     (memory, log)
 }
 
@@ -606,7 +606,7 @@ pub(super) fn open_small(dir: &Memory, accept_data_loss: bool) -> Opened {
 
 #[test]
 fn any_damaged_byte_is_refused_or_harmless_without_peers() {
-    let (memory, log) = settled_small();
+    let (memory, log) = small_synced_log();
     let (all, vote, identity) = (log.contents(), log.vote(), log.identity());
     log.close().expect("closed");
     let mut refused = 0;
@@ -635,7 +635,7 @@ fn any_damaged_byte_is_refused_or_harmless_without_peers() {
 
 #[test]
 fn a_log_with_peers_opens_with_any_damaged_byte() {
-    let (memory, log) = settled_small();
+    let (memory, log) = small_synced_log();
     let (all, last, vote) = (log.contents(), log.last(), log.vote());
     let identity = log.identity();
     log.close().expect("closed");
@@ -688,7 +688,7 @@ fn a_log_with_peers_opens_with_any_damaged_byte() {
 }
 
 #[test]
-fn only_the_last_batch_can_be_lost_unseen_before_settling() {
+fn only_the_last_batch_can_be_lost_unseen_before_an_idle_sync() {
     // Records 1..=7 are durable, and a marker says so. 8..=10 are durable too, but no marker says
     // so yet.
     let memory = Memory::new(3);
@@ -723,7 +723,7 @@ fn only_the_last_batch_can_be_lost_unseen_before_settling() {
 
 #[test]
 fn any_two_damaged_places_are_reported() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (all, last) = (log.contents(), log.last());
     log.close().expect("closed");
     let files = [

@@ -22,7 +22,7 @@ fn mixed<D: Dir>(dir: &D) -> Log<D> {
     log.append_some(2, 1, 40);
     log.append_runs(18, 1, 0);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     log
 }
 

@@ -2,7 +2,7 @@
 //! wrong checksum, and never raises a signal.
 
 use super::record_repair::repair_all;
-use super::rot::{flip, offset_of, open_small, open_with, settled, settled_small};
+use super::rot::{flip, offset_of, open_small, open_with, small_synced_log, synced_log};
 use super::*;
 use crate::decision::{Action, Found};
 use crate::identifiers::Incarnation;
@@ -34,7 +34,7 @@ fn with_unused_pages() -> (Memory, Log<Memory>) {
     log.append_some(2, 1, 3000);
     log.append_some(1, 1, 7000);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     assert_eq!(log.segments[1].view.base, 3);
     memory.set_folio_order(LARGE_FOLIOS);
     (memory, log)
@@ -64,7 +64,7 @@ fn every_page(memory: &Memory, mut story: impl FnMut(&str, u64, Memory)) -> u64 
 
 #[test]
 fn an_unreadable_record_is_cut_off_and_the_log_continues_there() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (all, last) = (log.contents(), log.last());
     let left = memory.power_cut(Loss::All);
     // The first record in the second page of records.
@@ -97,7 +97,7 @@ fn an_unreadable_record_is_cut_off_and_the_log_continues_there() {
 
 #[test]
 fn a_log_with_peers_opens_with_any_unreadable_page() {
-    let (memory, log) = settled_small();
+    let (memory, log) = small_synced_log();
     let (all, last, vote) = (log.contents(), log.last(), log.vote());
     log.close().expect("closed");
     let (mut recovered, mut harmless) = (0, 0);
@@ -144,7 +144,7 @@ fn a_log_with_peers_opens_with_any_unreadable_page() {
 
 #[test]
 fn any_unreadable_page_is_refused_or_harmless_without_peers() {
-    let (memory, log) = settled_small();
+    let (memory, log) = small_synced_log();
     let (all, vote) = (log.contents(), log.vote());
     log.close().expect("closed");
     let mut refused = 0;
@@ -206,7 +206,7 @@ fn an_unreadable_seal_is_rewritten() {
     log.append_some(1, 1, 4500);
     log.append_some(3, 1, 500);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     let all = log.contents();
     assert_eq!((log.segments.len(), log.segments[1].view.base), (2, 9));
     let left = memory.power_cut(Loss::All);
@@ -223,7 +223,7 @@ fn an_unreadable_seal_is_rewritten() {
 
 #[test]
 fn inspection_copes_with_any_unreadable_page() {
-    let (memory, log) = settled_small();
+    let (memory, log) = small_synced_log();
     let last = log.last();
     log.close().expect("closed");
     let mut damaged = 0;
@@ -251,7 +251,7 @@ fn a_start_makes_pages_after_the_end_readable() {
     let mut log = open(&memory);
     log.append_some(2, 1, 500);
     log.flush();
-    log.settle().expect("settled");
+    log.sync_idle().expect("settled");
     let left = memory.power_cut(Loss::All);
     drop(log);
     left.make_unreadable(&segment_name(1), 9000).expect("there");
@@ -292,7 +292,7 @@ fn an_unreadable_page_without_records_costs_no_record_of_its_folio() {
 
 #[test]
 fn any_unreadable_page_costs_the_same_in_a_large_folio() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     take(&log.snapshots(), 5, 1, 10_000).expect("taken");
     log.close().expect("closed");
     every_page(&memory, |name, at, left| {
@@ -325,7 +325,7 @@ fn any_unreadable_page_costs_the_same_in_a_large_folio() {
 
 #[test]
 fn a_scrub_repairs_only_the_unreadable_page_of_a_folio() {
-    let (memory, log) = settled();
+    let (memory, log) = synced_log();
     let (peer, _) = open_with(&memory.power_cut(Loss::All), false).expect("sound");
     let bad = (1..).find(|&index| offset_of(&log, index + 1) > 8192);
     memory.set_folio_order(LARGE_FOLIOS);

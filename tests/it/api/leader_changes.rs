@@ -51,7 +51,7 @@ fn the_term_for_decisions_follows_leader_start() {
     assert_eq!(node.leader_term(), None);
 }
 
-/// A settled cluster, its leader and a follower.
+/// A converged cluster, its leader and a follower.
 fn cluster() -> (TestCluster, NodeId, NodeId) {
     let mut cluster = TestCluster::new(1, 3, Tally::default);
     cluster.run_for(Duration::from_secs(10));

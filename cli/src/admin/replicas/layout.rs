@@ -13,7 +13,7 @@ use super::planner::{Group, Host};
 use super::setbacks::Setbacks;
 use super::{NO_ZONE, ReplicaArgs};
 use crate::admin::census::{self, Census};
-use crate::admin::selection::{settled_leader, warn_of_silent};
+use crate::admin::selection::{leader_with_committed_members, warn_of_silent};
 use crate::admin::{AdminArgs, addresses, one_group, problems, retry};
 use crate::out;
 
@@ -211,7 +211,7 @@ fn take_census(
             break;
         }
     }
-    settle(&mut hosts.fork(), &mut census.groups, timeout);
+    await_committed_members(&mut hosts.fork(), &mut census.groups, timeout);
     Ok(census)
 }
 
@@ -467,13 +467,17 @@ fn silent(node: u32, why: &str) -> AdminError {
 }
 
 /// Asks again about the groups that are electing a leader or changing their members.
-fn settle(hosts: &mut Hosts, surveys: &mut BTreeMap<u32, Survey>, timeout: Duration) {
+fn await_committed_members(
+    hosts: &mut Hosts,
+    surveys: &mut BTreeMap<u32, Survey>,
+    timeout: Duration,
+) {
     let deadline = Instant::now() + timeout;
     for (&group, part) in surveys {
-        while settled_leader(part, group).is_none() && Instant::now() < deadline {
+        while leader_with_committed_members(part, group).is_none() && Instant::now() < deadline {
             hosts.focus(group, part);
             match hosts.survey(false) {
-                Ok(now) if settled_leader(&now, group).is_some() => *part = now,
+                Ok(now) if leader_with_committed_members(&now, group).is_some() => *part = now,
                 _ => thread::sleep(PAUSE),
             }
         }
@@ -484,7 +488,7 @@ fn why_pinned(survey: &Survey, group: u32) -> Option<&'static str> {
     if let Some(why) = problems::hidden_leader(survey, group) {
         return Some(why);
     }
-    let Some(leader) = settled_leader(survey, group) else {
+    let Some(leader) = leader_with_committed_members(survey, group) else {
         return Some(
             "no leader, or a change of the members is in progress. If a majority is lost for good, see docs/scaling.md#lose-two-hosts",
         );

@@ -30,7 +30,7 @@ use super::layout::{INCOMING, Layout, is_incoming};
 use super::planner::{Move, Steps};
 use super::setbacks::Setbacks;
 use crate::CliError;
-use crate::admin::selection::settled_leader;
+use crate::admin::selection::leader_with_committed_members;
 use crate::admin::{AdminArgs, Failure, all, census, retry, wait};
 use crate::out::Output;
 
@@ -216,21 +216,23 @@ struct Worker<'a> {
 
 impl Worker<'_> {
     /// A survey in which the members are final and committed, and the leader's report in it.
-    fn settled(&mut self) -> Result<(Survey, GroupReport), AdminError> {
+    fn survey_with_committed_members(&mut self) -> Result<(Survey, GroupReport), AdminError> {
         let group = self.group;
         self.hosts.retry(|hosts| {
             let survey = hosts.survey(false)?;
-            let leader = settled_leader(&survey, group).cloned().ok_or_else(|| {
-                AdminError::TimedOut(format!(
-                    "group {group} has no leader, or a change of its members is in progress"
-                ))
-            })?;
+            let leader = leader_with_committed_members(&survey, group)
+                .cloned()
+                .ok_or_else(|| {
+                    AdminError::TimedOut(format!(
+                        "group {group} has no leader, or a change of its members is in progress"
+                    ))
+                })?;
             Ok((survey, leader))
         })
     }
 
     fn remove_incoming(&mut self, node: u32) -> Result<(), AdminError> {
-        let members = self.settled()?.1.members;
+        let members = self.survey_with_committed_members()?.1.members;
         if members
             .list
             .iter()
@@ -275,7 +277,7 @@ impl Worker<'_> {
             let is_voter = census::voters(survey, group).any(|it| it.id == node);
             is_voter.then_some(()).ok_or_else(changed_meanwhile)
         };
-        let (survey, leader) = self.settled()?;
+        let (survey, leader) = self.survey_with_committed_members()?;
         check(&survey)?;
         if census::lacks_replica(&survey, group, node) {
             if survey.group(group).any(|(id, _)| id == node) {
@@ -311,7 +313,7 @@ impl Worker<'_> {
         like: u32,
         check: impl Fn(&Survey) -> Result<(), AdminError>,
     ) -> Result<(), Stop> {
-        let (survey, _) = self.settled()?;
+        let (survey, _) = self.survey_with_committed_members()?;
         check(&survey)?;
         self.open(&survey, node, like, Vec::new())?;
         let learner = Member::learner(NodeId(node), &self.layout.addrs[&node]);
@@ -337,7 +339,7 @@ impl Worker<'_> {
             // The hosts may be restarting, so a survey that fails is like one without answers.
             let survey = self.hosts.survey(false).unwrap_or_default();
             let own = survey.hosts.get(&node).map(|host| host.group(group));
-            let leader = settled_leader(&survey, group);
+            let leader = leader_with_committed_members(&survey, group);
             if let Some(leader) = leader {
                 check(&survey)?;
                 let is_member = leader.members.list.iter().any(|it| it.id == node);
@@ -380,7 +382,7 @@ impl Worker<'_> {
                 return Err(Stop::Held(copy));
             }
             thread::sleep(PAUSES[1]);
-            let (now, _) = self.settled()?;
+            let (now, _) = self.survey_with_committed_members()?;
             // A holder that has missed one survey is not dead, and its replica would be deleted.
             if now.group(self.group).any(|(id, _)| id == node) {
                 survey = now;
@@ -392,7 +394,8 @@ impl Worker<'_> {
     /// Lets the learner vote, in the place of the `old` voter if there is one. A leader that leaves
     /// transfers its leadership by itself.
     fn promote(&mut self, node: u32, old: Option<u32>, survey: &Survey) -> Result<(), AdminError> {
-        let leader = settled_leader(survey, self.group).ok_or_else(changed_meanwhile)?;
+        let leader =
+            leader_with_committed_members(survey, self.group).ok_or_else(changed_meanwhile)?;
         let mut members = Vec::from_iter(leader.members.list.iter().map(Member::from));
         let old = members.extract_if(.., |it| Some(it.id.0) == old).next();
         let new = members.iter_mut().find(|member| member.id.0 == node);
@@ -414,7 +417,7 @@ impl Worker<'_> {
             return Err(failed(error));
         }
         self.hosts.include(addr);
-        let (survey, leader) = self.settled()?;
+        let (survey, leader) = self.survey_with_committed_members()?;
         if leader.members.list.iter().any(|member| member.id == node) {
             return Err(changed_meanwhile().into());
         }
@@ -510,6 +513,6 @@ fn check_healthy(
     goal: &mut Option<wait::Goal>,
 ) -> Result<(), String> {
     wait::check_sound(survey, group, node, goal)?;
-    let settled = settled_leader(survey, group).map(drop);
-    settled.ok_or("a change of the members is in progress".into())
+    let committed = leader_with_committed_members(survey, group).map(drop);
+    committed.ok_or("a change of the members is in progress".into())
 }

@@ -205,7 +205,7 @@ impl Scheduler {
             },
             (Phase::Proposed(ran), Some((Ok(index), reply))) => {
                 let took = self.lanes[lane].start.map(|it| it.elapsed());
-                self.settle(ran, index, &reply, took.unwrap_or_default(), clients);
+                self.distribute_outcomes(ran, index, &reply, took.unwrap_or_default(), clients);
             }
             (
                 Phase::Fetching { jobs, .. } | Phase::Proposed(Ran { executed: jobs, .. }),
@@ -312,7 +312,7 @@ impl Scheduler {
     }
 
     /// Passes on the state machine's decision on each read/write set.
-    fn settle(
+    fn distribute_outcomes(
         &mut self,
         mut ran: Ran,
         index: Index,

@@ -146,7 +146,7 @@ pub(crate) fn reduce_to(bytes: usize) {
     let _ = METER.try_with(|meter| {
         let mut charge = meter.charge.borrow_mut();
         let rest = charge.bytes().min(bytes);
-        charge.settle(rest);
+        charge.force_resize(rest);
     });
 }
 

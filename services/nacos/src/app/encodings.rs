@@ -164,7 +164,7 @@ impl Encodings {
         let summary = encode(&mut json);
         json.shrink_to_fit();
         // A refusal now would only make the next reader repeat the work.
-        charge.settle(slot_bytes + json.len());
+        charge.force_resize(slot_bytes + json.len());
         let encoded = Arc::new(Encoded {
             json,
             summary,

@@ -73,7 +73,7 @@ struct Watched {
     subscribers: HashMap<Subscriber, Subscription>,
     pushed: Option<Instant>,
     /// All subscribers have got this revision, and have answered.
-    settled: Option<u64>,
+    acked_revision: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -216,9 +216,9 @@ impl Subscribers {
             all.count += 1;
         }
         let watched = all.services.entry(service.clone()).or_default();
-        if watched.settled != Some(subscription.revision) {
+        if watched.acked_revision != Some(subscription.revision) {
             // The service may have changed meanwhile.
-            watched.settled = None;
+            watched.acked_revision = None;
             all.schedule.add(service, now);
         }
         watched.subscribers.insert(subscriber, subscription);
@@ -320,7 +320,7 @@ impl Subscribers {
             let sweep = now + left.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL);
             all.schedule.add(service.clone(), sweep);
             let revision = revision(state, service);
-            if watched.settled == Some(revision) {
+            if watched.acked_revision == Some(revision) {
                 continue;
             }
             let may_push = watched
@@ -382,7 +382,7 @@ impl Subscribers {
                 }
                 has_work = true;
             }
-            watched.settled = (!has_work).then_some(revision);
+            watched.acked_revision = (!has_work).then_some(revision);
             if has_work {
                 all.schedule.add(service.clone(), now);
             }

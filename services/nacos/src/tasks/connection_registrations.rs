@@ -40,7 +40,7 @@ struct Suspects {
     looked: Instant,
     had_leader: Instant,
     /// Connections that close before this time get a grace.
-    unsettled_until: Instant,
+    unstable_until: Instant,
 }
 
 impl Suspects {
@@ -51,7 +51,7 @@ impl Suspects {
             graces: HashMap::new(),
             looked: now,
             had_leader: now,
-            unsettled_until: now,
+            unstable_until: now,
         }
     }
 
@@ -64,7 +64,7 @@ impl Suspects {
         now: Instant,
     ) {
         if self.looked.min(self.had_leader) + MIN_STALL_TIME < now {
-            self.unsettled_until = now + MIN_STALL_TIME;
+            self.unstable_until = now + MIN_STALL_TIME;
             // Without a majority nobody can register again, so nothing expires.
             self.graces
                 .retain(|number, _| registered.contains_key(number));
@@ -79,7 +79,7 @@ impl Suspects {
         for &(number, notice) in notices {
             self.numbers.insert(number);
             if let Notice::Ended(ending) = notice
-                && (ending == Ending::SentAway || now < self.unsettled_until)
+                && (ending == Ending::SentAway || now < self.unstable_until)
             {
                 self.graces.insert(number, now + GRACE_PERIOD);
             }

@@ -314,19 +314,19 @@ impl Connection {
     }
 
     /// Changes the charges to the memory that is in use.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn update_charges(&mut self) {
         self.account
-            .settle(Use::Input, self.socket.input.capacity());
+            .force_resize(Use::Input, self.socket.input.capacity());
         let kept = self.lane.bytes.capacity() + self.backlog.bytes.capacity();
         let requests = charge_for(self.pending_bytes).max(kept);
-        self.account.settle(Use::Requests, requests);
-        self.settle_output();
+        self.account.force_resize(Use::Requests, requests);
+        self.update_output_charge();
     }
 
-    pub(crate) fn settle_output(&mut self) {
+    pub(crate) fn update_output_charge(&mut self) {
         let events = self.waiting + self.events.capacity() * EVENT_BYTES;
         self.account
-            .settle(Use::Output, self.socket.out.capacity() + events);
+            .force_resize(Use::Output, self.socket.out.capacity() + events);
     }
 
     /// Releases the capacity of the buffers that are mostly empty.
@@ -346,7 +346,7 @@ impl Connection {
         }
         self.events.shrink_to(2 * self.events.len());
         self.pending.shrink_to(2 * self.pending.len() + 4);
-        self.settle();
+        self.update_charges();
     }
 
     /// Adds a packet to what is to be sent.

@@ -91,7 +91,7 @@ impl Account {
     }
 
     /// Changes a charge to the memory that is in use.
-    pub(crate) fn settle(&mut self, which: Use, bytes: usize) {
-        self.charges[which as usize].settle(bytes);
+    pub(crate) fn force_resize(&mut self, which: Use, bytes: usize) {
+        self.charges[which as usize].force_resize(bytes);
     }
 }

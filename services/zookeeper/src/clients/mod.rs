@@ -235,7 +235,7 @@ impl Clients {
         };
         self.slots.mark_ready(at);
         let connection = self.slots.get_mut(at).expect("it was found above");
-        connection.settle_output();
+        connection.update_output_charge();
         if matches!(end, End::Heavy | End::NoCapacity) {
             let share = match connection.phase {
                 Phase::New => &mut self.operators,
@@ -469,7 +469,7 @@ impl Clients {
             return;
         };
         connection.send_event(index, frame);
-        connection.settle_output();
+        connection.update_output_charge();
         let own = &connection.account.budget;
         let is_too_slow = own.used() > own.limit()
             || is_scarce && connection.is_blocked && connection.unsent() > SMALL_BYTES;

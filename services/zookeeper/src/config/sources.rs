@@ -213,14 +213,14 @@ impl Sources {
                 all.insert(name.to_owned(), Setting::new(source, name, value));
             }
         }
-        let is_settled = |doubt: &Setting| {
+        let is_certain = |doubt: &Setting| {
             all.get(&doubt.name)
                 .is_some_and(|set| set.source == COMMAND_LINE || set.value == doubt.value)
         };
         let unread = shell
             .doubtful
             .into_iter()
-            .filter(|doubt| !is_settled(doubt))
+            .filter(|doubt| !is_certain(doubt))
             .collect();
         let mut found = Found {
             base,

@@ -272,7 +272,7 @@ fn with_node<T>(
     // This work listens for no clients.
     let mut setup = setup.clone();
     (setup.config.client_addr, setup.config.tls) = (None, None);
-    let setup = own_address::settle(setup, &AtomicBool::new(false))?.ok_or("it was stopped")?;
+    let setup = own_address::resolve(setup, &AtomicBool::new(false))?.ok_or("it was stopped")?;
     let shared = Shared::default();
     guard::mark(&setup.config)?;
     let node = start_node(&setup, Machine::new(shared.clone()))?;

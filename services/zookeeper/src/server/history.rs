@@ -58,7 +58,7 @@ impl Server {
     }
 
     /// Whether the sessions in the state may be resumed, and new ones opened.
-    pub(super) fn is_history_settled(&self) -> bool {
+    pub(super) fn is_history_current(&self) -> bool {
         self.history.replays_to.is_none() && !self.has_earlier_history()
     }
 

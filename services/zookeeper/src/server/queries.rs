@@ -111,7 +111,7 @@ impl QueryQueue {
             self.in_flight.push(id);
         }
         if self.in_flight.is_empty() {
-            self.charge.settle(0);
+            self.charge.force_resize(0);
             return None;
         }
         self.sent = now;
@@ -159,7 +159,7 @@ impl QueryQueue {
         unserved
             .filter(|id| *id != OWN)
             .for_each(|id| self.turns.push_front(id));
-        self.charge.settle(0);
+        self.charge.force_resize(0);
     }
 
     /// Charges the longest answer, or what the budget has left.

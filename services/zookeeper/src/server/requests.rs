@@ -302,7 +302,7 @@ impl Server {
         // The first leader names the servers within a moment, and clients read them first.
         let is_bootstrapped =
             self.config.servers.is_empty() || !self.clients.servers.text.is_empty();
-        if !self.has_seen_leader || !is_bootstrapped || !self.is_history_settled() {
+        if !self.has_seen_leader || !is_bootstrapped || !self.is_history_current() {
             self.clients.slots.retry_later(at);
             return Ok(Taken::Later);
         }

@@ -43,7 +43,7 @@ impl Server {
         {
             connection.share.restart_pause(Instant::now());
         }
-        connection.settle();
+        connection.update_charges();
         let is_starved = connection.account.is_starved;
         self.clients.has_starved |= is_starved;
         let is_held_back = is_starved || waits && !connection.is_blocked;

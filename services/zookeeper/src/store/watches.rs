@@ -138,7 +138,7 @@ impl Watches {
             watcher.paths.insert(path.into());
         }
         let watches = self.by_path.entry(path.into()).or_insert_with(|| {
-            self.charge.settle(self.charge.bytes() + bytes);
+            self.charge.force_resize(self.charge.bytes() + bytes);
             BTreeSet::new()
         });
         if watches.insert((kind, connection)) {
@@ -175,7 +175,7 @@ impl Watches {
             && let Some(watcher) = self.by_connection.get_mut(&connection)
             && watcher.paths.remove(path)
         {
-            watcher.charge.settle(watcher.charge.bytes() - bytes);
+            watcher.charge.force_resize(watcher.charge.bytes() - bytes);
             if is_sparse(watcher.paths.len(), watcher.paths.capacity()) {
                 watcher.paths.shrink_to_fit();
             }
@@ -185,7 +185,7 @@ impl Watches {
         }
         if self.by_path.get(path).is_some_and(BTreeSet::is_empty) {
             self.by_path.remove(path);
-            self.charge.settle(self.charge.bytes() - bytes);
+            self.charge.force_resize(self.charge.bytes() - bytes);
             if is_sparse(self.by_path.len(), self.by_path.capacity()) {
                 self.by_path.shrink_to_fit();
             }
@@ -359,7 +359,7 @@ mod tests {
             .get_mut(&1)
             .expect("added")
             .charge
-            .settle(MAX_BYTES);
+            .force_resize(MAX_BYTES);
         let mut one = |path| watches.add(client(1), path, Kind::Children);
         assert_eq!(one("/c"), Err(Code::THROTTLED));
         assert_eq!(one("/a"), Ok(()), "it takes hardly more");

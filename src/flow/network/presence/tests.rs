@@ -186,7 +186,7 @@ impl Pair {
     }
 
     /// Connects both sides and exchanges frames until there are none.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         for side in [0, 1] {
             if self.hosts[side].connection != Some(self.connections) {
                 self.disconnect(side);
@@ -206,7 +206,8 @@ impl Pair {
         }
     }
 
-    /// The groups that must be up after [`Pair::settle`], with the incarnations of both members.
+    /// The groups that must be up after [`Pair::run_until_idle`], with the incarnations of both
+    /// members.
     fn expected(&self) -> Vec<(u32, [Incarnation; 2])> {
         let matches = |one: u64, two: u64| one == two || one == 0 || two == 0;
         let [one, two] = &self.hosts;
@@ -279,7 +280,7 @@ fn both_sides_agree_after_any_interleaving() {
                     _ => pair.receive(side),
                 }
             }
-            pair.settle();
+            pair.run_until_idle();
             pair.check();
         }
         ups += pair.hosts[0].ups;
@@ -291,7 +292,7 @@ fn both_sides_agree_after_any_interleaving() {
 fn each_change_causes_one_up_of_each_group_that_comes_up() {
     for seed in 0..300 {
         let (mut pair, mut random) = (Pair::connected(), Random(seed));
-        pair.settle();
+        pair.run_until_idle();
         for _ in 0..40 {
             let (before, ups) = (pair.expected(), pair.hosts.each_ref().map(|host| host.ups));
             let reconnects = random.below(8) == 0;
@@ -300,7 +301,7 @@ fn each_change_causes_one_up_of_each_group_that_comes_up() {
             } else {
                 open_or_close(&mut pair, &mut random);
             }
-            pair.settle();
+            pair.run_until_idle();
             pair.check();
             let is_new = |up: &&(u32, [Incarnation; 2])| reconnects || !before.contains(up);
             let new = pair.expected().iter().filter(is_new).count();
@@ -341,7 +342,7 @@ fn different_members_refuse_each_other_once_and_say_why() {
     pair.open(1, |member| member.kind = 2, 0);
     pair.open(0, |member| member.history.id = HistoryId(7), 1);
     pair.open(1, |member| member.history.id = HistoryId(8), 1);
-    pair.settle();
+    pair.run_until_idle();
     for (side, ours, theirs) in [(0, 1, 2), (1, 2, 1)] {
         let kind = GroupRefusal::Kind { ours, theirs };
         let history = GroupRefusal::History {
@@ -356,7 +357,7 @@ fn different_members_refuse_each_other_once_and_say_why() {
     let restarted =
         |member: &mut Announcement| (member.kind, member.incarnation) = (1, Incarnation(2));
     pair.open(1, restarted, 0);
-    pair.settle();
+    pair.run_until_idle();
     assert_eq!(pair.hosts.each_ref().map(|host| host.up.len()), [1, 1]);
 }
 
@@ -365,7 +366,7 @@ fn members_that_know_each_other_otherwise_both_learn_of_it() {
     let mut pair = Pair::connected();
     pair.open(0, |member| member.incarnation = Incarnation(5), 0);
     pair.open(1, |member| member.incarnation = Incarnation(10), 0);
-    pair.settle();
+    pair.run_until_idle();
     for (side, ours, theirs) in [(0, 5, 10), (1, 10, 5)] {
         let refused = |theirs| GroupRefusal::Incarnation {
             ours: Incarnation(1),
@@ -388,13 +389,13 @@ fn a_refusal_reaches_only_the_directory_that_it_means() {
     // Meanwhile the directory is exchanged for the right one.
     pair.close(1, 0);
     pair.open(1, |member| member.incarnation = Incarnation(6), 0);
-    pair.settle();
+    pair.run_until_idle();
     assert_eq!(pair.hosts[1].refused, []);
     assert_eq!(pair.hosts[0].up[&0], Incarnation(6));
     // If it is not exchanged, it learns of the refusal.
     pair.close(1, 0);
     pair.open(1, |member| member.incarnation = Incarnation(5), 0);
-    pair.settle();
+    pair.run_until_idle();
     let refusal = GroupRefusal::Incarnation {
         ours: Incarnation(1),
         theirs: Incarnation(5),
@@ -414,7 +415,7 @@ fn thousands_of_groups_come_up_in_frames_of_limited_size() {
         let frames: Vec<usize> = pair.hosts[1].incoming.iter().map(|f| f.2.len()).collect();
         assert_eq!(frames.len(), count as usize / MAX_ROWS + 1);
         assert!(frames.iter().all(|bytes| *bytes <= 32 << 10), "{frames:?}");
-        pair.settle();
+        pair.run_until_idle();
         pair.check();
         assert_eq!(pair.hosts[0].up.len(), count as usize);
     }

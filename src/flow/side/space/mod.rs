@@ -75,7 +75,7 @@ struct State<D: Dir> {
     is_retry: bool,
     next_allocation_us: u64,
     /// With so much free space, the growth of the log cannot change the last decision.
-    settled_from_bytes: Option<u64>,
+    stable_from_bytes: Option<u64>,
     /// `None` while the group is idle, to keep an idle group small.
     busy: Option<Box<Busy<D>>>,
 }
@@ -140,7 +140,7 @@ impl<D: Dir> Space<D> {
                 reserve,
                 is_retry: false,
                 next_allocation_us: 0,
-                settled_from_bytes: None,
+                stable_from_bytes: None,
                 busy: None,
             }),
         };
@@ -323,7 +323,7 @@ impl<D: Dir> Space<D> {
     /// Returns whether the last decision stands, and if so reports the log's growth to the host.
     fn confirm_decision(&self) -> bool {
         let (state, free_bytes) = (&mut *self.state(), self.free_bytes());
-        let (last, from_bytes) = (state.usage, state.settled_from_bytes.unwrap_or(u64::MAX));
+        let (last, from_bytes) = (state.usage, state.stable_from_bytes.unwrap_or(u64::MAX));
         if free_bytes <= from_bytes || last.held_bytes != self.shared.space.held_bytes() {
             return false;
         }
@@ -439,10 +439,10 @@ impl<D: Dir> Space<D> {
         let is_left = |file: &&StoredFile| outcome.is_err() || !decision.removals.contains(file);
         let disk_bytes = files.iter().filter(is_left).map(|file| file.bytes).sum();
         let is_partial = |file: &StoredFile| matches!(file.kind, FileKind::Partial(_));
-        let is_settled = *activity == Activity::default()
+        let is_stable = *activity == Activity::default()
             && decision.pressure == Pressure::None
             && !files.iter().any(is_partial);
-        state.settled_from_bytes = is_settled.then_some(decision.wanted_bytes);
+        state.stable_from_bytes = is_stable.then_some(decision.wanted_bytes);
         if facts.activity.taking.is_none() {
             self.shared.report.snapshots().keep(newest, disk_bytes);
             let is_early = occasion == Occasion::Growth && decision.needs_snapshot;

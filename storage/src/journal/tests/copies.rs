@@ -255,7 +255,7 @@ fn a_replay_brings_the_commit_index_back_and_keeps_a_higher_one() {
     let log = &mut groups[0].log;
     let last = log.last();
     log.save_commit(last - 1).expect("written");
-    assert!(log.start_settle().expect("started"));
+    assert!(log.start_idle_sync().expect("started"));
     log.wait_flush().expect("flushed");
     log.save_commit(last).expect("written");
     for (loss, committed) in [(Loss::All, last - 1), (Loss::Nothing, last)] {

@@ -69,7 +69,7 @@ fn a_log_is_complete_or_misses_its_journal_wherever_the_power_fails() {
         // journal clears all three.
         let mut story = || {
             (0..9).try_for_each(|at| groups[at % 3].commit(1, 900))?;
-            groups[0].log.settle()?;
+            groups[0].log.sync_idle()?;
             (0..2).try_for_each(|_| groups[0].commit(1, 900))
         };
         let has_ended = story().is_ok() && groups[0].log.dir.journal().close().is_ok();
@@ -92,7 +92,7 @@ fn a_replay_clears_a_flag_only_when_its_log_is_complete() {
     let (memory, mut groups) = journaled();
     // The second and third log keep their flags, and have no entries.
     let inner = groups[0].log.dir.journal().0.clone();
-    (0..2).for_each(|_| inner.settle());
+    (0..2).for_each(|_| inner.sync_idle());
     groups[0].commit(1, 900).expect("durable");
     for step in 0.. {
         let left = memory.power_cut(Loss::All);
@@ -162,7 +162,7 @@ fn a_journal_that_returns_after_a_later_epoch_completes_only_the_logs_that_wait_
 fn a_copy_of_a_log_does_not_keep_the_flag_of_the_original_set() {
     let (memory, groups) = journaled();
     // The logs keep their flags, and have no entries.
-    (0..2).for_each(|_| groups[0].log.dir.journal().0.settle());
+    (0..2).for_each(|_| groups[0].log.dir.journal().0.sync_idle());
     let left = memory.power_cut(Loss::All);
     for name in ["identity", "meta"] {
         let file = left.open(&format!("group-1/{name}")).expect("it is there");
@@ -210,7 +210,7 @@ fn a_replayed_file_of_entries_whose_name_returns_lets_no_log_miss_its_journal() 
         groups[at % 3].commit(1, 900).expect("durable");
     }
     // The logs keep their flags, and the journal has no entries for them.
-    settle(&groups[0].log.dir.journal().0);
+    sync_until_clean(&groups[0].log.dir.journal().0);
     let left = left.power_cut(Loss::Nothing);
     assert!(!verify(&left).expect("sound"));
     assert!(needs_journal::read(&left, "group-1/").is_ok_and(|flag| flag.is_some()));
@@ -287,7 +287,7 @@ fn a_flag_whose_clearing_has_failed_does_not_return_after_a_power_failure() {
         let (memory, mut groups) = journaled();
         let dir = groups[0].log.dir.clone();
         // The logs keep their flags, and have no entries.
-        (0..2).for_each(|_| dir.journal().0.settle());
+        (0..2).for_each(|_| dir.journal().0.sync_idle());
         memory.fail_next_flush("group-1/meta").expect("it is there");
         dir.leave_journal().expect_err("the flush fails");
         if closes_journal {

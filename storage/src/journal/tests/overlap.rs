@@ -262,19 +262,19 @@ fn records_do_not_wait_for_the_batch_of_an_idle_journal() {
     let mut host = Host::new();
     let next = host.inner().lock_state().sequence.next();
     host.inner().write_back(next).expect("flushed");
-    host.inner().settle();
+    host.inner().sync_idle();
     assert!(host.begin(0));
     assert_eq!(host.journal.direct_writes(), 0b11);
 }
 
 #[test]
-fn without_a_journal_only_a_flush_that_settles_has_another_beside_it() {
+fn without_a_journal_only_an_idle_sync_has_another_flush_beside_it() {
     let memory = Memory::new(1);
     let mut log = open(&Journaled::new(memory.clone(), None));
     log.append_some(1, 1, 8);
     log.flush();
     memory.hold_flushes(true);
-    assert!(log.start_settle().expect("begun"));
+    assert!(log.start_idle_sync().expect("begun"));
     for begins in [true, false] {
         log.append_some(1, 1, 8);
         assert!(!log.start_flush().expect("sound"));

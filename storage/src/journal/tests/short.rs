@@ -51,7 +51,7 @@ fn short_story(group: &mut Group) -> Result<(), StorageError> {
                 let first = group.log.purge_before(index)?;
                 group.acknowledged.retain(|(index, _)| *index >= first);
             }
-            70 => group.log.settle()?,
+            70 => group.log.sync_idle()?,
             _ => {}
         }
     }
@@ -191,7 +191,7 @@ fn damage_to_the_records_of_an_idle_log_is_repaired_or_noticed() {
     for _ in 0..6 {
         groups[0].commit(1, 300).expect("durable");
     }
-    assert!(groups[0].log.start_settle().expect("begun"));
+    assert!(groups[0].log.start_idle_sync().expect("begun"));
     groups[0].wait().expect("durable");
     let batches = (0..40 << 10).step_by(4096).map(|at| (NAMES[0], at + 50));
     let records = (4096..groups[0].log.tail as usize).step_by(64);
@@ -228,7 +228,7 @@ fn a_damaged_direct_write_brings_back_no_vote_that_was_replaced_without_the_jour
     // This writes the second copy of the vote.
     group.commit(1, 8).expect("durable");
     let inner = group.log.dir.journal().0.clone();
-    inner.settle();
+    inner.sync_idle();
     let direct = group.log.direct_flushes();
     group.commit(1, 8).expect("durable");
     assert_eq!(group.log.direct_flushes(), direct + 1);
@@ -319,8 +319,8 @@ fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
     wait_until(|state| state.thread == ThreadState::Asleep);
     log.append_some(1, 1, 8);
     log.flush();
-    assert!(!inner.lock_state().live.is_settled());
-    wait_until(|state| state.live.is_settled());
+    assert!(!inner.lock_state().live.is_clean());
+    wait_until(|state| state.live.is_clean());
 }
 
 #[test]

@@ -77,8 +77,10 @@ impl Rig {
         until(format!("the members are {list}"), || {
             ids(list).filter(|id| self.has(*id)).all(|id| {
                 let status = self.status(id);
-                let is_settled = status.change.is_none() && status.is_member;
-                is_settled && status.members.list == self.list(list) && status.role != Role::Learner
+                let is_committed_member = status.change.is_none() && status.is_member;
+                is_committed_member
+                    && status.members.list == self.list(list)
+                    && status.role != Role::Learner
             })
         });
     }

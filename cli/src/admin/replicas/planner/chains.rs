@@ -56,7 +56,7 @@ pub(super) fn improve(placement: &mut Placement<'_>) -> bool {
 }
 
 /// Finds the arcs of a cycle with a negative cost, by Bellman-Ford: any cycle among the
-/// predecessors is negative, and one appears if the distances never settle.
+/// predecessors is negative, and one appears if the distances never converge.
 fn negative_cycle(arcs: &Arcs) -> Option<Vec<(usize, usize)>> {
     let mut distances = vec![Cost::default(); arcs.len()];
     let mut predecessors = vec![None; arcs.len()];

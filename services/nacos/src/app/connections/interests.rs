@@ -87,7 +87,7 @@ pub(super) struct Subscription {
     is_due: bool,
     /// Lists are repeated until then. A client that comes from a server whose clock is ahead drops
     /// the first ones.
-    settles_at: Instant,
+    repeats_until: Instant,
     pushed_at: Option<Instant>,
     awaited: Option<u64>,
     /// The time at which the last push counts as unanswered.
@@ -253,7 +253,7 @@ impl Interests {
         let entry = self.subscriptions.entry(subscribed.clone());
         let subscription = entry.or_insert(Subscription {
             is_due: true,
-            settles_at: now + ACK_TIMEOUT,
+            repeats_until: now + ACK_TIMEOUT,
             pushed_at: None,
             awaited: None,
             overdue_at: now,
@@ -449,7 +449,8 @@ impl Interests {
         if subscription.tries > MAX_TRIES {
             return Err("it acknowledges no push");
         }
-        (subscription.is_due, subscription.pushed_at) = (now < subscription.settles_at, Some(now));
+        (subscription.is_due, subscription.pushed_at) =
+            (now < subscription.repeats_until, Some(now));
         subscription.overdue_at = now + ACK_TIMEOUT;
         self.awaited.insert(id, subscribed.clone());
         (self.schedule).add(Topic::Service(subscribed.clone()), now + ACK_TIMEOUT);
