@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group};
 use ringraft::NodeId;
-use storage::medium::probe::{Method, Probe};
+use storage::backend::probe::{Method, Probe};
 use storage::record::{self, Header};
 use storage::{Dir, Disk, Env, FlushBackend, FlushState, Log, Options, Proposer};
 

@@ -5,14 +5,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use serde_json::json;
+use storage::backend::disk::DiskLock;
+use storage::backend::{Dir, LockError};
 use storage::decision::{Action, Found};
 use storage::inspect::{
     Inspection, JournalView, Outcome, Replayed, Skippable, SmallFile, host_of, inspect_with,
     skippable,
 };
 use storage::journal::{replay, replay_set_aside};
-use storage::medium::disk::DiskLock;
-use storage::medium::{Dir, LockError};
 use storage::{Decision, Disk, FlushBackend, IdentityFile, Log, Options, Recovered, SkipCommand};
 
 use crate::out::{self, Output};

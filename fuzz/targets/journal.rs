@@ -11,8 +11,8 @@
 use std::sync::Arc;
 
 use ringraft::NodeId;
+use storage::backend::{Dir, File};
 use storage::journal::{Journal, JournalOptions, Journaled, replay};
-use storage::medium::{Dir, File};
 use storage::record::{self, Header};
 use storage::simulated::memory::{Fault, Loss};
 use storage::{FlushState, Log, Memory, Options, Proposer, StorageError, Vote};

@@ -8,8 +8,8 @@
 //! which is reported; never to a vote that was not cast.
 
 use ringraft::NodeId;
+use storage::backend::Dir;
 use storage::decision::Found;
-use storage::medium::Dir;
 use storage::simulated::memory::Loss;
 use storage::{HistoryId, Log, Member, Membership, Memory, Options, Recovered, StorageError, Vote};
 

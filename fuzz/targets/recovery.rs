@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use ringraft::NodeId;
+use storage::backend::{Dir, File};
 use storage::decision::{Action, Found, SnapshotFound};
-use storage::medium::{Dir, File};
 use storage::record::{self, Header, Records};
 use storage::simulated::memory::Loss;
 use storage::{

@@ -1,6 +1,6 @@
 //! Opens many groups at the same time.
 
-use storage::medium::parallel;
+use storage::backend::parallel;
 
 use crate::builder::{Builder, Group};
 use crate::error::StartError;

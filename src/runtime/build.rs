@@ -1,7 +1,7 @@
 //! Starts a host, and opens its groups.
 
 use net::{Listener, Net, OwnUid};
-use storage::medium::file_system::FileSystem;
+use storage::backend::file_system::FileSystem;
 use storage::{Disk, Env, FlushBackend, HostDirectory};
 
 use crate::config::Config;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringbuf::Sleeper;
 use storage::Env;
-use storage::medium::completion_event::CompletionEvent;
+use storage::backend::completion_event::CompletionEvent;
 
 use crate::error::Fault;
 use crate::runtime::scheduler::{Agent, Common};

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::mpsc::{self, Receiver, Sender};
 
 use ringbuf::Waker;
-use storage::medium::pool::{MAX_THREADS, Pool};
+use storage::backend::pool::{MAX_THREADS, Pool};
 
 use crate::error::Fault;
 use crate::runtime::scheduler::{Agent, Groups, LongTurns, Part};

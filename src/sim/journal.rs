@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use ringbuf::Waker;
 use storage::Memory;
+use storage::backend::OnComplete;
+use storage::backend::direct::WriteOutcome;
 use storage::journal::{JournalOptions, Journaled, SteppedJournal, ThreadWaits};
-use storage::medium::OnComplete;
-use storage::medium::direct::WriteOutcome;
 
 use crate::sim::counts::Counts;
 use crate::sim::invariants::{CheckResult, Violation, violation};

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use ringbuf::Waker;
 use storage::Log;
-use storage::medium::OnComplete;
+use storage::backend::OnComplete;
 
 use crate::config::Config;
 use crate::flow::links::context::{Context, MemberStart};

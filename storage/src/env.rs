@@ -6,12 +6,12 @@ use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::backend::FlushBackend;
+use crate::backend::completion_event::CompletionEvent;
+use crate::backend::disk::Disk;
+use crate::backend::disk_env::DiskEnv;
+use crate::backend::flush::FlushService;
 use crate::journal::{Journal, JournalOptions, Journaled};
-use crate::medium::FlushBackend;
-use crate::medium::completion_event::CompletionEvent;
-use crate::medium::disk::Disk;
-use crate::medium::disk_env::DiskEnv;
-use crate::medium::flush::FlushService;
 
 /// The directory of a log among others: see [`Env::disk`].
 pub type SharedDisk = Journaled<Disk>;
@@ -133,7 +133,7 @@ impl Env {
 
     /// The flush method in use: `io_uring` or `thread`.
     pub fn flush_backend(&self) -> &'static str {
-        self.flusher.backend()
+        self.flusher.flush_backend()
     }
 
     /// Whether flushes go through io_uring.

@@ -187,7 +187,7 @@ impl StorageError {
     /// Whether the process or the system has run out of file descriptors. That may pass, and says
     /// nothing about the file.
     pub fn is_exhausted(&self) -> bool {
-        matches!(self, StorageError::Io { source, .. } if crate::medium::reserve::is_exhausted(source))
+        matches!(self, StorageError::Io { source, .. } if crate::backend::reserve::is_exhausted(source))
     }
 
     /// Whether the disk is full, or the quota of this user.
@@ -340,7 +340,7 @@ fn io_advice(op: &str, source: &io::Error) -> Option<String> {
         io::ErrorKind::OutOfMemory if op == "map" => {
             Some("each segment is one mapping: raise the limit of address space (ulimit -v), or vm.max_map_count".into())
         }
-        _ => crate::medium::descriptor::advice(source),
+        _ => crate::backend::descriptor::advice(source),
     }
 }
 

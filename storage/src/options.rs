@@ -1,11 +1,11 @@
 //! The options of a log.
 
+use crate::backend::{FlushBackend, FlushOptions, OnComplete};
 use crate::error::StorageError;
 use crate::files::machine_format::MachineFormat;
 use crate::identifiers::Incarnation;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::MARKER_LEN;
-use crate::medium::{FlushBackend, FlushOptions, OnComplete};
 use crate::membership::Membership;
 use crate::record::{MAX_PAYLOAD, encoded_len};
 use crate::snapshot::format::CHUNK_SIZES;
@@ -123,7 +123,7 @@ impl Options {
     pub(crate) fn flush_options(&self, incarnation: Incarnation) -> FlushOptions {
         let on_complete = self.on_complete.clone();
         FlushOptions {
-            backend: self.flush,
+            flush_backend: self.flush,
             sync: self.sync,
             incarnation,
             on_complete,

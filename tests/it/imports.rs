@@ -64,7 +64,7 @@ const LAYERS: &[Layers] = &[
         order: &[
             "buffer checksum flush_time identifiers lock log_limiter run_payload sync",
             "combiner mailbox warnings",
-            "damage decision medium record",
+            "backend damage decision record",
             "entries membership simulated",
             "error",
             "files",

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use benches::{Clients, Cluster, Count, Load};
 use ringraft::options::Threads;
 use ringraft::{Node, Pending};
-use storage::medium::File;
+use storage::backend::File;
 use storage::{Dir, Disk};
 use test_support::skip::skip;
 

@@ -15,9 +15,9 @@ use ringraft::admin::Hosts;
 use ringraft::{Member, Node, NodeId};
 use serde_json::{Value, json};
 use storage::Backup;
+use storage::backend::LockError;
+use storage::backend::disk::DiskLock;
 use storage::inspect::host_of;
-use storage::medium::LockError;
-use storage::medium::disk::DiskLock;
 
 use crate::admin::{self, ClusterArgs, GROUPS};
 use crate::new_file::NewFile;

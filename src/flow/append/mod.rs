@@ -221,7 +221,7 @@ impl<D: Dir> Append<D> {
         if self.log.start_overlapping_flush()? {
             self.add_flush(now_us);
             self.is_idle_syncing = false;
-            // A backend that does not wait for a device has finished by now.
+            // A flush backend that does not wait for a device has finished by now.
             return Ok(1 + self.finish_flushes(Log::poll_flush)?);
         }
         if !self.flushing() && !self.is_idle_synced && now_us >= self.idle_sync_at() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use storage::Memory;
-use storage::medium::SimulatedTime;
+use storage::backend::SimulatedTime;
 
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::job;

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use storage::backend::File;
 use storage::journal::{Journal, JournalOptions, Journaled, replay};
-use storage::medium::File;
 use storage::{Dir, Memory, StorageError};
 
 use crate::config::Config;

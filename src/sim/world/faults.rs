@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use storage::medium::Dir;
+use storage::backend::Dir;
 use storage::simulated::memory::{Fault, Loss, Memory};
 
 use crate::flow::links::shared::Stop;

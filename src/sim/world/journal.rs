@@ -5,8 +5,8 @@
 //! groups it may end: its own, or any if it is on the disk of the journal.
 
 use ringbuf::Waker;
+use storage::backend::OnComplete;
 use storage::journal::replay;
-use storage::medium::OnComplete;
 use storage::simulated::memory::Fault;
 use storage::{Dir, Memory, StorageError};
 

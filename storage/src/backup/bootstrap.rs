@@ -12,6 +12,8 @@ use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
+use crate::backend::disk::Disk;
+use crate::backend::{Dir, FlushBackend};
 use crate::backup::intact::Backup;
 use crate::backup::part::{Content, PartReader, Source, first_part};
 use crate::backup::records::Records;
@@ -21,8 +23,6 @@ use crate::files::host::HostDirectory;
 use crate::files::meta::Vote;
 use crate::identifiers::Proposer;
 use crate::log::Log;
-use crate::medium::disk::Disk;
-use crate::medium::{Dir, FlushBackend};
 use crate::membership::Membership;
 use crate::options::Options;
 use crate::record::{self, Header, KIND_MEMBERSHIP, KIND_RESTORED, KIND_SKIPPED, encoded_len};

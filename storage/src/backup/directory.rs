@@ -5,14 +5,14 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::backend::Dir;
+use crate::backend::disk::Disk;
 use crate::backup::lag::back_up_lag;
 use crate::backup::part::{CHUNK_BYTES, PartWriter, first_part};
 use crate::error::StorageError;
 use crate::files::clock::ClockFile;
 use crate::files::identity::Identity;
 use crate::inspect::{self, Dumped, JournalView, Outcome, Replayed};
-use crate::medium::Dir;
-use crate::medium::disk::Disk;
 use crate::membership::Membership;
 use crate::record::{Header as RecordHeader, KIND_MEMBERSHIP};
 use crate::snapshot::format::{BASE_MAGIC, Header, RECORDS_MAGIC};

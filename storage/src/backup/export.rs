@@ -3,9 +3,9 @@
 use std::fmt;
 use std::io::{self, Read};
 
+use crate::backend::Dir;
 use crate::backup::part::PartReader;
 use crate::error::StorageError;
-use crate::medium::Dir;
 use crate::snapshot::{SnapshotId, SnapshotSource, Snapshots};
 
 /// A snapshot that is being copied. It stays readable to its end, even if it is pruned or the node

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use crate::backend::{Dir, is_media_error};
 use crate::error::StorageError;
 use crate::feed::folder::{
     BEGIN, Cursor, FOLDER, FeedFiles, Folder, FolderOn, OUTPUTS, RECORDS_EXTENSION, indexes, name,
 };
 use crate::feed::read::FeedReadError;
-use crate::medium::{Dir, is_medium_error};
 
 /// A pass over the feed records.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl FeedCheck {
                 }
                 Err(FeedReadError::Gap { next }) => next,
                 Err(FeedReadError::Io(StorageError::Io { source, .. }))
-                    if is_medium_error(&source) =>
+                    if is_media_error(&source) =>
                 {
                     end
                 }

@@ -1,5 +1,5 @@
 //! The list of the files of feed records, shared by the writer and the readers, and access to the
-//! folder on any medium.
+//! folder on any storage backend.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::disk::Disk;
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::lock::Mutex;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::disk::Disk;
-use crate::medium::{Dir, File};
 
 pub(super) const FOLDER: &str = "feed";
 /// The extension of a file of feed records.
@@ -144,7 +144,8 @@ impl FeedFiles {
     }
 }
 
-/// A [`Dir`] as a trait object: the apply stage and the subscribers do not know their medium.
+/// A [`Dir`] as a trait object: the apply stage and the subscribers do not know their storage
+/// backend.
 pub(super) trait Folder: Send + Sync {
     fn path(&self, name: &str) -> PathBuf;
     fn create(&self, name: &str) -> Result<Box<dyn FeedRecordFile>, StorageError>;
@@ -157,8 +158,8 @@ pub(super) trait Folder: Send + Sync {
     fn flush_names(&self) -> Result<(), StorageError>;
     /// Creates the file [`OUTPUTS`].
     fn record_outputs(&self) -> Result<(), StorageError>;
-    /// Returns this folder without the journal and the threads of its host; `None` for a medium in
-    /// memory.
+    /// Returns this folder without the journal and the threads of its host; `None` for a storage
+    /// backend in memory.
     fn detached(&self) -> Option<Arc<dyn Folder>>;
 }
 

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::folder::{BEGIN, RECORDS_EXTENSION, name};
 use super::*;
-use crate::medium::{Dir, File};
+use crate::backend::{Dir, File};
 use crate::simulated::memory::{Fault, Loss, Memory};
 
 const START: FeedStart = FeedStart {

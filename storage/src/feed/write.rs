@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::backend::{Dir, reserve};
 use crate::error::{Doing, StorageError};
 use crate::feed::check::lost_folder;
 use crate::feed::digest::OutputSum;
@@ -10,7 +11,6 @@ use crate::feed::folder::{
     BEGIN, FOLDER, FeedFiles, FeedRecordFile, Folder, FolderOn, RECORDS_EXTENSION, indexes, name,
 };
 use crate::feed::format::{Block, FeedRecord, FeedRecords, HEADER_BYTES};
-use crate::medium::{Dir, reserve};
 use crate::snapshot::Snapshots;
 use crate::warnings::{OrWarn, Survived};
 

@@ -10,10 +10,10 @@
 
 use std::io::{Error, ErrorKind};
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, is_media_error};
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, is_medium_error};
 use crate::record::u64_at;
 
 const NAME: &str = "clock";
@@ -77,7 +77,7 @@ impl<D: Dir> ClockFile<D> {
         let mut bytes = [0; LEN];
         let read = (self.dir.open(NAME)).and_then(|file| file.read_with_retry(0, &mut bytes));
         let is_lost = |error: &Error| {
-            is_medium_error(error)
+            is_media_error(error)
                 || matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
         };
         if !read.as_ref().is_err_and(is_lost) {

@@ -14,9 +14,9 @@
 //! - When the log loses that entry, the index is lowered durably before any record takes its place.
 //! - The term tells the entry from one that a release without this rule has put in its place.
 
+use crate::backend::{File, is_media_error};
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
-use crate::medium::{File, is_medium_error};
 use crate::record::u64_at;
 
 pub(crate) const AT: u64 = 512;
@@ -35,7 +35,7 @@ impl Commit {
     pub(crate) fn read(meta: &impl File) -> Result<Self, StorageError> {
         let mut bytes = [0; LEN];
         match meta.read_at(AT, &mut bytes) {
-            Err(error) if is_medium_error(&error) => return Ok(Self::default()),
+            Err(error) if is_media_error(&error) => return Ok(Self::default()),
             read => read.doing_at("read", meta.path(), AT)?,
         }
         if !small_file::is_intact(&bytes, MAGIC) || small_file::version(&bytes) != VERSION {

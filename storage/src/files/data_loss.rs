@@ -19,15 +19,15 @@
 //! [`Log::end_loss_recovery`]: crate::Log::end_loss_recovery
 //! [`Options::replaces`]: crate::Options::replaces
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::is_media_error;
+use crate::backend::{Dir, File};
 use crate::damage::{Damage, DataLoss, LostRecords};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::{Identity, IdentityFile};
 use crate::files::meta::{META_NAME, Vote};
 use crate::files::{needs_journal, small_file};
 use crate::identifiers::Incarnation;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::is_medium_error;
-use crate::medium::{Dir, File};
 use crate::record::u64_at;
 
 pub(crate) const LOSS_FILE_NAME: &str = "heal";
@@ -292,7 +292,7 @@ pub(crate) fn read_file<D: Dir>(
     }
     let mut bytes = [0; LEN];
     match file.read_with_retry(0, &mut bytes) {
-        Err(error) if is_medium_error(&error) => return Ok(None),
+        Err(error) if is_media_error(&error) => return Ok(None),
         read => read.doing("read", &path)?,
     }
     if !small_file::is_intact(&bytes, MAGIC) {

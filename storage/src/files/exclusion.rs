@@ -20,12 +20,12 @@
 
 use ringraft_session::NodeId;
 
+use crate::backend::Dir;
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::is_media_error;
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
 use crate::identifiers::Incarnation;
-use crate::medium::Dir;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::is_medium_error;
 use crate::record::u64_at;
 use crate::warnings::{Survived, if_present};
 
@@ -145,7 +145,7 @@ impl Exclusion {
         let mut bytes = [0; LEN];
         match file.read_with_retry(0, &mut bytes) {
             Ok(()) => Ok(Some(Self::decode(&bytes).unwrap_or(damaged))),
-            Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof || is_medium_error(&e) => {
+            Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof || is_media_error(&e) => {
                 Ok(Some(damaged))
             }
             Err(e) => Err(StorageError::io("read", &path, e)),

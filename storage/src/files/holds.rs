@@ -10,9 +10,9 @@
 
 use std::io;
 
+use crate::backend::Dir;
 use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};
-use crate::medium::Dir;
 use crate::record::u64_at;
 
 const HOLDS_NAME: &str = "holds";

@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 
 use ringraft_session::NodeId;
 
+use crate::backend::disk::Disk;
+use crate::backend::{Dir, LOCK_NAME, LockError};
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::generation::Generation;
 use crate::files::identity::{IDENTITY_NAME, IdentityFile, has_changed_cluster};
@@ -25,8 +27,6 @@ use crate::files::old_identity::OldIdentity;
 use crate::files::roster;
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::journal;
-use crate::medium::disk::Disk;
-use crate::medium::{Dir, LOCK_NAME, LockError};
 use crate::membership::{MembershipError, node_id_at};
 use crate::record::{u16_at, u64_at};
 use crate::warnings::{Survived, if_present};

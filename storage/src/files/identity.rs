@@ -14,14 +14,14 @@ use std::path::Path;
 
 use ringraft_session::NodeId;
 
+use crate::backend::Dir;
+use crate::backend::disk::Disk;
 use crate::error::StorageError;
 use crate::files::creation::Creation;
 use crate::files::machine_format::{MachineFormat, ServiceName};
 use crate::files::old_identity::OldIdentity;
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::identifiers::Incarnation;
-use crate::medium::Dir;
-use crate::medium::disk::Disk;
 use crate::membership::{MAX_BYTES, Membership, MembershipError, node_id_at};
 use crate::record::{u16_at, u32_at, u64_at};
 

@@ -31,11 +31,11 @@ use std::collections::BTreeMap;
 
 use ringraft_session::NodeId;
 
+use crate::backend::Dir;
 use crate::error::StorageError;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::small_file::{self, COPY_LEN, Copies};
 use crate::identifiers::{HistoryId, Incarnation};
-use crate::medium::Dir;
 use crate::membership::{Member, Membership, MembershipError};
 use crate::record::{u16_at, u64_at};
 

@@ -4,8 +4,8 @@
 
 use std::path::PathBuf;
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
-use crate::medium::{Dir, File};
 
 const NAME: &str = "timers";
 

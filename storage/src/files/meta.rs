@@ -20,12 +20,12 @@ use std::path::Path;
 
 use ringraft_session::NodeId;
 
+use crate::backend::File;
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::is_media_error;
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
 use crate::files::small_file;
 use crate::identifiers::Incarnation;
-use crate::medium::File;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::is_medium_error;
 use crate::record::u64_at;
 
 /// Name of the file in the log's directory.
@@ -308,7 +308,7 @@ pub(crate) fn read_slots<F: File>(file: &F) -> Result<[Option<Slot>; 2], Storage
         let (mut bytes, at) = ([0; SLOT_LEN], number * SLOT_STEP);
         match file.read_with_retry(at, &mut bytes) {
             // Each slot has a page of its own, so the other one may still be readable.
-            Err(error) if is_medium_error(&error) => continue,
+            Err(error) if is_media_error(&error) => continue,
             read => read.doing_at("read", path, at)?,
         }
         *slot = Slot::decode(&bytes, path)?.filter(|slot| slot.sequence % 2 == number);
@@ -319,7 +319,7 @@ pub(crate) fn read_slots<F: File>(file: &F) -> Result<[Option<Slot>; 2], Storage
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::medium::Dir;
+    use crate::backend::Dir;
     use crate::simulated::memory::{Loss, Memory, MemoryFile};
 
     fn voted(term: u64, voted_for: u32) -> MetaState {

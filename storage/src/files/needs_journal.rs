@@ -16,12 +16,12 @@
 
 use std::io;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File, is_media_error};
 use crate::error::{Doing, StorageError};
 use crate::files::meta::{META_NAME, SLOT_STEP};
 use crate::files::patch::patch;
 use crate::files::small_file;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u64_at;
 
 pub(crate) const AT: u64 = SLOT_STEP + 512;
@@ -77,7 +77,7 @@ fn read_bytes<D: Dir>(dir: &D, folder: &str) -> Result<Option<[u8; LEN]>, Storag
         .open(&name)
         .and_then(|file| file.read_with_retry(AT, &mut bytes))
     {
-        Err(e) if matches!(e.kind(), NotFound | UnexpectedEof) || is_medium_error(&e) => Ok(None),
+        Err(e) if matches!(e.kind(), NotFound | UnexpectedEof) || is_media_error(&e) => Ok(None),
         read => read.doing_at("read", &path, AT).map(|()| Some(bytes)),
     }
 }

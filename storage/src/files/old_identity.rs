@@ -11,11 +11,11 @@
 
 use ringraft_session::NodeId;
 
+use crate::backend::Dir;
+use crate::backend::bad_sector::BesideBadSector;
 use crate::error::StorageError;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::identifiers::Incarnation;
-use crate::medium::Dir;
-use crate::medium::bad_sector::BesideBadSector;
 use crate::record::{u32_at, u64_at};
 
 const LEN: usize = 48;

@@ -1,11 +1,11 @@
 //! Writes to a place that the disk may be unable to read.
 //!
 //! The kernel can write part of a folio only if it can read the rest. So a place in an unreadable
-//! folio is overwritten in whole pages, past the page cache (`medium/bad_sector.rs`).
+//! folio is overwritten in whole pages, past the page cache (`backend/bad_sector.rs`).
 
+use crate::backend::bad_sector::{BesideBadSector, is_cacheable};
+use crate::backend::{File, PAGE, is_media_error};
 use crate::error::{Doing, StorageError};
-use crate::medium::bad_sector::{BesideBadSector, is_cacheable};
-use crate::medium::{File, PAGE, is_medium_error};
 
 /// Writes `bytes` at `offset` in a place that may be unreadable. If it is, this writes whole pages
 /// in one write, with zeros for the bytes that were lost.
@@ -20,7 +20,7 @@ pub(crate) fn patch<F: File>(file: &F, offset: u64, bytes: &[u8]) -> Result<(), 
     let read = |from: u64, to: u64| {
         let mut rest = vec![0; (to - from) as usize];
         match file.read_with_retry(from, &mut rest) {
-            Err(error) if is_medium_error(&error) => Ok(vec![0; rest.len()]),
+            Err(error) if is_media_error(&error) => Ok(vec![0; rest.len()]),
             read => read.map(|()| rest).doing_at("read", path, from),
         }
     };

@@ -10,9 +10,9 @@
 
 use std::io;
 
+use crate::backend::{Dir, File, is_media_error};
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
-use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u64_at;
 
 const ROSTER_NAME: &str = "roster";
@@ -41,7 +41,7 @@ pub(crate) fn read<D: Dir>(
     }
     let mut bytes = vec![0; length as usize];
     match file.read_at(0, &mut bytes) {
-        Err(error) if is_medium_error(&error) => return damaged("it cannot be read"),
+        Err(error) if is_media_error(&error) => return damaged("it cannot be read"),
         read => read.doing("read", &path)?,
     }
     if !small_file::is_intact(&bytes, MAGIC) {

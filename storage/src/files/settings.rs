@@ -9,10 +9,10 @@
 //! The settings that are effective are in the log. A start that finds a damaged file asks for no
 //! change.
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File, is_media_error};
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u16_at;
 
 const SETTINGS_NAME: &str = "settings";
@@ -77,7 +77,7 @@ impl<D: Dir> SettingsFile<D> {
         let longest = (HEAD + 2 * Settings::MAX_BYTES) as u64;
         let mut bytes = vec![0; file.length().doing("read", &path)?.min(longest) as usize];
         match file.read_with_retry(0, &mut bytes) {
-            Err(error) if is_medium_error(&error) => Ok(None),
+            Err(error) if is_media_error(&error) => Ok(None),
             read => read.doing("read", &path).map(|()| Settings::decode(&bytes)),
         }
     }

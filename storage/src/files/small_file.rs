@@ -10,9 +10,9 @@
 
 use std::path::Path;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File, is_media_error};
 use crate::error::{CHECK_DIRECTORY, Doing, StorageError};
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File, is_medium_error};
 use crate::membership::MembershipError;
 use crate::record::{u32_at, u64_at};
 
@@ -95,7 +95,7 @@ pub(crate) fn read_copies<D: Dir, T: PartialEq>(
             Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => {
                 return damaged("the file is too short".to_owned());
             }
-            Err(e) if is_medium_error(&e) => return damaged(format!("it cannot be read: {e}")),
+            Err(e) if is_media_error(&e) => return damaged(format!("it cannot be read: {e}")),
             Err(e) => return Err(StorageError::io("read", &path, e)),
         }
         if !is_intact(&bytes, magic) {

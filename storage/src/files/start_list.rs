@@ -11,10 +11,10 @@
 
 use std::path::Path;
 
+use crate::backend::disk::Disk;
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::small_file;
-use crate::medium::disk::Disk;
-use crate::medium::{Dir, File};
 use crate::membership::{MAX_BYTES, Membership};
 use crate::record::u16_at;
 

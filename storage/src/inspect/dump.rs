@@ -2,12 +2,12 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 
+use crate::backend::{Dir, File};
 use crate::damage::Damage;
 use crate::entries::EntryReader;
 use crate::error::{Doing, StorageError};
 use crate::log::segment::{RECORDS_AT, State};
 use crate::log::tail_marker::{MARKER_LEN, TailMarker};
-use crate::medium::{Dir, File};
 use crate::record::{self, Record, RecordError};
 use crate::recovery::segment_reader::{BadRecord, SegmentReader};
 use crate::recovery::segments::{MAX_INDEX, open_segment, seq_of};

@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::backend::lock::DiskLock;
+use crate::backend::{LOCK_NAME, LockError};
 use crate::error::{Doing, StorageError};
 use crate::files::host::HOST_NAME;
 use crate::files::needs_journal;
 use crate::inspect::readonly::ReadOnly;
 use crate::journal::{Overlay, Pending};
-use crate::medium::lock::DiskLock;
-use crate::medium::{LOCK_NAME, LockError};
 
 /// The directory of a group with the entries that the journal has for it.
 pub type Replayed = Overlay<ReadOnly>;

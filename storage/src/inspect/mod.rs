@@ -25,6 +25,7 @@ pub use segment::{MarkerReport, SegmentReport, SegmentState};
 pub use skip::{NotSkippable, Skippable, skippable};
 pub use small::{MetaReport, SlotReport, SmallFile};
 
+use crate::backend::Dir;
 use crate::damage::DataLoss;
 use crate::decision::{Action, Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
@@ -34,7 +35,6 @@ use crate::files::host::{HOST_NAME, HostIdentity, group_name, groups_in, missing
 use crate::files::identity::{Identity, IdentityFile, has_changed_cluster};
 use crate::files::meta::{META_NAME, Vote};
 use crate::files::{needs_journal, roster};
-use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::options::Options;
 use crate::recovery::plan::{self, Rules, TruncationIntent};
@@ -349,7 +349,7 @@ pub fn inspect_with(path: &Path, journal: &JournalView) -> Result<Inspection, St
     Ok(inspection)
 }
 
-/// Inspects a directory on any medium.
+/// Inspects a directory on any storage backend.
 ///
 /// # Errors
 /// As [`inspect`].

@@ -4,9 +4,9 @@ use std::fs::{self, File as SystemFile};
 use std::io;
 use std::path::PathBuf;
 
-use crate::medium::disk::Disk;
-use crate::medium::disk_file::DiskFile;
-use crate::medium::{Dir, File, FlushOptions, LOCK_NAME, LockError};
+use crate::backend::disk::Disk;
+use crate::backend::disk_file::DiskFile;
+use crate::backend::{Dir, File, FlushOptions, LOCK_NAME, LockError};
 
 /// A read-only directory. Operations that would change it fail with `ReadOnlyFilesystem`.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl ReadOnly {
 }
 
 impl<D: Dir> ReadOnly<D> {
-    /// A directory on any other medium, whose files may be opened for writing.
+    /// A directory on any other storage backend, whose files may be opened for writing.
     pub fn of(dir: D) -> ReadOnly<D> {
         ReadOnly {
             dir,

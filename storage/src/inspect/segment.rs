@@ -1,11 +1,11 @@
 //! Describes a single file in `log/`, regardless of the others.
 
+use crate::backend::{Dir, File};
 use crate::damage::Damage;
 use crate::error::{Doing, StorageError};
 use crate::identifiers::Incarnation;
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
-use crate::medium::{Dir, File};
 use crate::record;
 use crate::recovery::segment_reader::SegmentReader;
 use crate::recovery::segments::{MAX_INDEX, open_segment, seq_of};

@@ -4,12 +4,12 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
+use crate::backend::Dir;
 use crate::entries::EntryReader;
 use crate::error::StorageError;
 use crate::identifiers::HistoryId;
 use crate::inspect::dump::{Dumped, dump_as_stored};
 use crate::inspect::{Inspection, Outcome};
-use crate::medium::Dir;
 use crate::record::{KIND_CLAIM, KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
 use crate::recovery::segments::seq_of;
 use crate::recovery::skip_command::{SkipCommand, SkippedRecord};

@@ -1,6 +1,7 @@
 //! Describes the small files of a directory: `host`, `identity`, `meta`, `peers`, `heal`.
 
 use super::Vote;
+use crate::backend::Dir;
 use crate::damage::DataLoss;
 use crate::error::StorageError;
 use crate::files::data_loss;
@@ -10,7 +11,6 @@ use crate::files::known_peers;
 use crate::files::meta;
 use crate::files::small_file::Copies;
 use crate::identifiers::Incarnation;
-use crate::medium::Dir;
 use crate::membership::Membership;
 
 /// The state of a small file.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender};
 
+use crate::backend::pool::Pool;
+use crate::backend::ticket::Ticket;
+use crate::backend::{Dir, File, FlushError, Map, parallel};
 use crate::buffer;
 use crate::identifiers::Incarnation;
 use crate::journal::dir::SECTOR;
 use crate::journal::format::{self, BATCH_HEADER_LEN, Kind, NAMES};
 use crate::journal::health::Health;
-use crate::medium::pool::Pool;
-use crate::medium::ticket::Ticket;
-use crate::medium::{Dir, File, FlushError, Map, parallel};
 use crate::warnings::{OrWarn, Survived, warn};
 
 /// The sectors of a file that were written since its last flush.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::backend::ticket::Ticket;
+use crate::backend::{Dir, File, FlushError};
 use crate::identifiers::Incarnation;
 use crate::journal::batch::Written;
 use crate::journal::credit::Credit;
@@ -11,8 +13,6 @@ use crate::journal::flags::Flag;
 use crate::journal::owner::StateGuard;
 use crate::journal::state::JournalState;
 use crate::journal::{Inner, JournaledFile};
-use crate::medium::ticket::Ticket;
-use crate::medium::{Dir, File, FlushError};
 
 /// The flush of a log.
 pub(super) struct Flush<'a, D: Dir> {

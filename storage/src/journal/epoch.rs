@@ -22,13 +22,13 @@
 
 use std::io;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File, is_media_error};
 use crate::error::{Doing, StorageError};
 use crate::files::needs_journal::Epoch;
 use crate::files::patch::patch;
 use crate::files::small_file::{self, COPY_LEN};
 use crate::journal::format::NAMES;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File, is_medium_error};
 use crate::record::u64_at;
 
 pub(super) const NAME: &str = "journal-run";
@@ -96,7 +96,7 @@ impl LastEpoch {
         for at in COPIES_AT {
             let mut bytes = [0; LEN];
             match file.read_with_retry(at, &mut bytes) {
-                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof || is_medium_error(&e) => {}
+                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof || is_media_error(&e) => {}
                 read => read.doing_at("read", &path, at)?,
             }
             if small_file::is_intact(&bytes, MAGIC) {

@@ -16,12 +16,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crate::backend::{Dir, File, parallel};
 use crate::error::StorageError;
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal::{self, Epoch};
 use crate::journal::Inner;
 use crate::lock::Mutex;
-use crate::medium::{Dir, File, parallel};
 
 /// The logs whose flags name this journal.
 #[derive(Default)]

@@ -25,7 +25,7 @@ struct Flight<F> {
     /// The writer and the buffer of the batch, as an index.
     slot: usize,
     state: FlightState,
-    /// `None` on a medium without a clock.
+    /// `None` on a storage backend without a clock.
     began: Option<Instant>,
     /// No other batch was in flight when this batch began.
     is_lone: bool,

@@ -16,8 +16,8 @@ use std::io;
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::backend::File;
 use crate::lock::Mutex;
-use crate::medium::File;
 
 #[derive(Default)]
 pub(super) struct Health {

@@ -4,12 +4,12 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::backend::Dir;
 use crate::journal::Inner;
 use crate::journal::batch::Batch;
 use crate::journal::format::{NAMES, STEP};
 use crate::journal::state::Writing;
 use crate::journal::writer::{self, Writer};
-use crate::medium::Dir;
 use crate::warnings::{OrWarn, Survived};
 
 impl<D: Dir> Inner<D> {

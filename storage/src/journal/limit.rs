@@ -20,7 +20,7 @@ const MIN_BYTES: u64 = 32 << 10;
 /// The limit on the slowest disks. Such a flush and its headers fit into one direct write.
 const MAX_BYTES: u64 = 500 << 10;
 /// The least limit for a new segment, whose own flush needs further requests to record its new
-/// blocks. Also the limit before the first timed flush, and on a medium without a clock.
+/// blocks. Also the limit before the first timed flush, and on a storage backend without a clock.
 const NEW_SEGMENT_BYTES: u64 = 128 << 10;
 
 /// The latency of a quick disk, on which the journal saves only the work of the kernel.

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
+use crate::backend::File;
 use crate::journal::batch::{Batch, Forgotten, Written};
 use crate::journal::health::Health;
 use crate::journal::names::NameFilter;
-use crate::medium::File;
 
 /// A file of which the journal has entries.
 #[derive(Clone)]

@@ -14,6 +14,8 @@
 
 use std::sync::Arc;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File};
 use crate::error::StorageError;
 use crate::files::commit::{self, Commit};
 use crate::files::meta::{self, META_NAME};
@@ -21,8 +23,6 @@ use crate::identifiers::Incarnation;
 use crate::journal::overlay::{OverlayFile, Patch, Patches};
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, State};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File};
 use crate::record;
 use crate::recovery::segment_reader::SegmentReader;
 

@@ -8,11 +8,11 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::shared_bytes::SharedBytes;
+use crate::backend::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map};
 use crate::files::meta::META_NAME;
 use crate::files::needs_journal;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::shared_bytes::SharedBytes;
-use crate::medium::{Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map};
 
 /// Bytes that the journal has for a file, from an offset on.
 #[derive(Clone, Debug)]
@@ -232,7 +232,7 @@ impl<F: File> Flusher for NoFlusher<F> {
         match self.0 {}
     }
 
-    fn backend(&self) -> &'static str {
+    fn flush_backend(&self) -> &'static str {
         match self.0 {}
     }
 }

@@ -21,14 +21,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, MutexGuard};
 
+use crate::backend::ticket::Ticket;
+use crate::backend::{Dir, File};
 use crate::combiner::Combiner;
 use crate::journal::Inner;
 use crate::journal::batch::Batch;
 use crate::journal::names::NameFilter;
 use crate::journal::requests::{Handed, Requests};
 use crate::journal::state::{JournalState, Writing};
-use crate::medium::ticket::Ticket;
-use crate::medium::{Dir, File};
 
 /// The journal's state, and the ways to reach it without its lock.
 pub(super) struct SharedState<F> {

@@ -10,6 +10,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::backend::descriptor::{descriptor_limit, descriptors_in_use};
+use crate::backend::{Dir, File, LOCK_NAME, LockError, parallel};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::IdentityFile;
 use crate::files::needs_journal::{self, Epoch};
@@ -23,8 +25,6 @@ use crate::journal::format::{
 use crate::journal::overlay::{Overlay, Patch, Patches};
 use crate::journal::scan::{LiveBatches, Place};
 use crate::journal::{newer, writer};
-use crate::medium::descriptor::{descriptor_limit, descriptors_in_use};
-use crate::medium::{Dir, File, LOCK_NAME, LockError, parallel};
 use crate::record::is_zero;
 use crate::warnings::{OrWarn, Survived};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use crate::medium::direct::WriteOutcome;
-use crate::medium::ticket::Ticket;
+use crate::backend::direct::WriteOutcome;
+use crate::backend::ticket::Ticket;
 
 /// The work that a thread has left for the owner.
 pub(super) enum Handed {

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::backend::{Dir, File};
 use crate::journal::Inner;
 use crate::journal::format::NAMES;
 use crate::lock::Mutex;
-use crate::medium::{Dir, File};
 use crate::warnings::{Survived, warn};
 
 /// So many times the journal's size is enough for logs of unknown needs, and for many busy logs.

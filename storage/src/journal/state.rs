@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::backend::File;
 use crate::journal::backlog::Backlog;
 use crate::journal::batch::{Batch, Written};
 use crate::journal::credit::Demand;
@@ -16,7 +17,6 @@ use crate::journal::requests::Requests;
 use crate::journal::sequence::Sequence;
 use crate::journal::status::Status;
 use crate::journal::waiters::Waiters;
-use crate::medium::File;
 
 /// How batches are being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! A journal on a medium without threads. Callers take the steps of its thread (`thread.rs`), and
-//! of its write-back.
+//! A journal on a storage backend without threads. Callers take the steps of its thread
+//! (`thread.rs`), and of its write-back.
 //!
 //! After [`Journal::start`], the logs take the steps at each flush or poll. A [`SteppedJournal`]
 //! leaves the steps to its owner, such as a simulator. In both cases the thread takes no step while
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::backend::Dir;
 use crate::journal::state::Writing;
 use crate::journal::thread::{IDLE_TIMEOUT, Next, Progress};
 use crate::journal::waiters::Waiter;
 use crate::journal::{Inner, Journal, JournalOptions};
 use crate::lock::Mutex;
-use crate::medium::Dir;
 
 /// The event that the thread of a [`SteppedJournal`] waits for before its next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl<D: Dir> SteppedJournal<D> {
     /// As [`Journal::start`].
     ///
     /// # Errors
-    /// The medium has threads of its own.
+    /// The storage backend has threads of its own.
     pub fn start(root: D, options: JournalOptions) -> io::Result<Self> {
         if D::BACKGROUND {
             Err(io::Error::other("this medium runs a journal on a thread"))
@@ -112,7 +112,7 @@ impl<D: Dir> SteppedJournal<D> {
         self.inner().direct[slot].poll(true);
     }
 
-    /// As [`Env::reap`](crate::Env::reap), on a medium that knows when its writes end.
+    /// As [`Env::reap`](crate::Env::reap), on a storage backend that knows when its writes end.
     pub fn reap(&self) {
         self.inner().poll_direct(false);
     }

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::format::{BATCH_HEADER_LEN, NAMES};
 use super::*;
+use crate::backend::{FlushOptions, Flusher};
 use crate::identifiers::Incarnation;
-use crate::medium::{FlushOptions, Flusher};
 use crate::record::encode_into;
 use crate::simulated::memory::{Fault, Loss};
 use crate::tests::*;

@@ -14,15 +14,15 @@ use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::backend::budget::Throttle;
+use crate::backend::worker::Work;
+use crate::backend::{Dir, File, parallel};
 use crate::journal::Inner;
 use crate::journal::format::NAMES;
 use crate::journal::live_files::Live;
 use crate::journal::state::JournalState;
 use crate::journal::writer::Writer;
 use crate::lock::Mutex;
-use crate::medium::budget::Throttle;
-use crate::medium::worker::Work;
-use crate::medium::{Dir, File, parallel};
 use crate::warnings::{Survived, warn};
 
 /// A write-back makes pauses only while at most this part of the journal's file in use is filled.

@@ -3,10 +3,10 @@
 //! Saving it is a write without a flush, so it outlasts the process at once. It is durable after an
 //! idle sync, or the close of the log.
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;
 use crate::log::Log;
-use crate::medium::{Dir, File};
 
 /// Offset of the term in a record.
 const TERM_AT: usize = 16;

@@ -7,8 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::backend::{Dir, File, FileId};
 use crate::error::{Doing, StorageError};
-use crate::medium::{Dir, File, FileId};
 
 /// The file of a segment, open or closed.
 pub(crate) enum Handle<F> {

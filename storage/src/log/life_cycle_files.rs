@@ -6,13 +6,13 @@
 //! `host` until the next start. So both are checked against the cluster only if
 //! [`Creation::has_changed_cluster`] is false. Snapshots pass between nodes, and get the new id.
 
+use crate::backend::Dir;
 use crate::error::{Doing, StorageError};
 use crate::files::creation::Creation;
 use crate::files::data_loss;
 use crate::files::exclusion::{Exclusion, ExclusionCause};
 use crate::files::identity::IdentityFile;
 use crate::files::start_list::StartList;
-use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::snapshot::Snapshots;
 

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::backend::Dir;
 use crate::decision::Decision;
 use crate::files::identity::Identity;
 use crate::files::known_peers::KnownPeers;
 use crate::files::meta::Meta;
 use crate::log::preallocate::{Preallocator, Segment};
-use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::snapshot::Snapshots;
 

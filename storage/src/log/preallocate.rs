@@ -7,7 +7,7 @@
 //! purges. A log that has a snapshot, and will be purged, keeps one more file in reserve until the
 //! first purge. So the log reuses files from the first purge on.
 //!
-//! Filling a new file with zeros (`medium/zeros.rs`) takes seconds, so the filling stops when the
+//! Filling a new file with zeros (`backend/zeros.rs`) takes seconds, so the filling stops when the
 //! log needs the file.
 //!
 //! Invariants:
@@ -22,6 +22,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use crate::backend::worker::Work;
+use crate::backend::{Dir, File, Map, reserve};
 use crate::error::{Doing, StorageError};
 use crate::identifiers::Incarnation;
 use crate::lock::Mutex;
@@ -32,8 +34,6 @@ use crate::log::segment::{
 use crate::log::tail_marker::{MarkerKind, TailMarker};
 use crate::log::wait::SegmentWait;
 use crate::mailbox::Mailbox;
-use crate::medium::worker::Work;
-use crate::medium::{Dir, File, Map, reserve};
 use crate::snapshot::id::FOLDER;
 use crate::warnings::{OrWarn, Survived, if_present, warn};
 
@@ -604,7 +604,7 @@ mod tests {
     #[test]
     fn a_panic_is_an_error_of_its_log() {
         use super::*;
-        use crate::medium::disk::Disk;
+        use crate::backend::disk::Disk;
 
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = Disk::new(dir.path());

@@ -18,10 +18,10 @@
 
 use std::collections::VecDeque;
 
+use crate::backend::Dir;
 use crate::error::{Doing, StorageError};
 use crate::log::preallocate::{Segment, SegmentFactory};
 use crate::log::segment::segment_name;
-use crate::medium::Dir;
 use crate::warnings::{Survived, warn};
 
 /// Purged segments kept for reuse; any more are removed. By default a snapshot purges as many, so a

@@ -16,13 +16,13 @@
 //!
 //! `tests/truncate.rs` cuts the power before every single operation of this.
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::data_loss;
 use crate::files::meta::MetaState;
 use crate::log::Log;
 use crate::log::segment::segment_name;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
-use crate::medium::{Dir, File};
 
 /// Source of the zeros, written in pieces of this size.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];

@@ -17,12 +17,12 @@ mod segment;
 mod small_files;
 mod snapshot;
 
+use crate::backend::Dir;
 use crate::error::{Doing, StorageError};
 use crate::files::host;
 use crate::files::identity::{IDENTITY_NAME, Identity, IdentityFile};
 use crate::files::machine_format::MachineFormat;
 use crate::files::old_identity::OldIdentity;
-use crate::medium::Dir;
 use crate::membership::Membership;
 use crate::migration::names::{NEW, converted};
 use crate::snapshot::id::FOLDER as SNAPSHOTS;

@@ -7,11 +7,11 @@
 //! Otherwise that half only tells a process which entries it has proposed, and these processes have
 //! ended.
 
+use crate::backend::{Dir, File};
 use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::identifiers::Proposer;
 use crate::log::segment::{RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader};
-use crate::medium::{Dir, File};
 use crate::migration::names::converted;
 use crate::record::{self, KIND_COMMAND, RecordError};
 

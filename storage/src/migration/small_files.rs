@@ -5,6 +5,7 @@
 //!          ├ magic ─┼ crc32c ┼ ver ┼ count ┼ node ┼ incarnation ┼ … more pairs, zeros to 4096      at 0, and at 4096
 //! ```
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::creation::Creation;
 use crate::files::identity::{IDENTITY_NAME, IdentityFile};
@@ -12,7 +13,6 @@ use crate::files::known_peers::PEERS_NAME;
 use crate::files::meta::{META_LEN, META_NAME};
 use crate::files::small_file::{self, COPY_LEN};
 use crate::identifiers::{HistoryId, Incarnation};
-use crate::medium::{Dir, File};
 use crate::membership::{Member, Membership, node_id_at};
 use crate::migration::names::converted;
 use crate::record::{u16_at, u64_at};

@@ -6,11 +6,11 @@
 //!  ├ magic ┼ crc32c ┼ ver ┼ zero ┼ cluster ┼ group ┼ chunk size ┼ index ┼ term ┼ time_us ┼ len ┼ zero ┼ members, len bytes
 //! ```
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::old_identity::OldIdentity;
 use crate::files::small_file;
-use crate::medium::{Dir, File};
 use crate::membership::Membership;
 use crate::migration::names::converted;
 use crate::record::{u16_at, u32_at, u64_at};

@@ -1,12 +1,12 @@
 //! Rebuilds term and vote after both copies in the meta file were lost.
 
+use crate::backend::{Dir, File};
 use crate::damage::{Damage, LostRecords};
 use crate::decision::{Decision, Found};
 use crate::error::{Doing, StorageError};
 use crate::files::data_loss::LossFile;
 use crate::files::identity::Identity;
 use crate::files::meta::{META_LEN, META_NAME, Meta, MetaState, Vote};
-use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::recovery::plan::{self, Rules};
 

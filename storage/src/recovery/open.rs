@@ -78,7 +78,7 @@
 //!   continues after `i`, it had finished: refuse / accept the loss, ignoring it.
 //!
 //! **Unreadable places** are pages of 4 KiB. The page cache fails a whole folio, which may be many
-//! pages, so after an error each page is read again with direct I/O (`medium/bad_sector.rs`). On a
+//! pages, so after an error each page is read again with direct I/O (`backend/bad_sector.rs`). On a
 //! file system without direct I/O the whole folio is unreadable.
 //!
 //! An unreadable page counts as zeros for all these rules, and as not zero for erasing. Where the
@@ -97,6 +97,7 @@ use std::sync::Arc;
 
 use ringraft_session::NodeId;
 
+use crate::backend::{Dir, File, Flusher};
 use crate::decision::{Decision, Found, SnapshotFound};
 use crate::error::{Doing, StorageError};
 use crate::files::commit::Commit;
@@ -114,7 +115,6 @@ use crate::log::Log;
 use crate::log::loaded::{Loaded, Parts};
 use crate::log::preallocate::{Preallocator, SegmentFactory};
 use crate::log::segment::{RECORDS_AT, State};
-use crate::medium::{Dir, File, Flusher};
 use crate::options::Options;
 use crate::recovery::lost_vote;
 use crate::recovery::plan::TruncationIntent;

@@ -19,6 +19,7 @@
 //! Records that a snapshot covers are not needed: damage among them costs nothing if the log can
 //! begin after it.
 
+use crate::backend::{Dir, File};
 use crate::damage::{Damage, LostRecords};
 use crate::decision::{Action, Decision, Found};
 use crate::error::StorageError;
@@ -28,7 +29,6 @@ use crate::identifiers::Incarnation;
 use crate::log::loaded::LogSummary;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind};
-use crate::medium::{Dir, File};
 use crate::recovery::segments::{Candidate, SegmentScan, scan_segments};
 use crate::recovery::tail_scan::{TailScan, furthest_markers, scan_tail};
 use crate::recovery::walk::{End, Walk, walk};

@@ -21,6 +21,7 @@
 use std::collections::VecDeque;
 use std::mem;
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
 use crate::files::meta::{META_NAME, MetaState};
@@ -29,7 +30,6 @@ use crate::log::loaded::{Loaded, LogSummary};
 use crate::log::preallocate::{SegmentFactory, Spare};
 use crate::log::segment::{RECORDS_AT, State, segment_name};
 use crate::log::tail_marker::MarkerKind;
-use crate::medium::{Dir, File};
 use crate::recovery::segment_reader::{BadRecord, SegmentReader};
 use crate::recovery::segments::open_segment;
 use crate::snapshot::scan::FolderScan;

@@ -13,11 +13,11 @@
 //!
 //! `tests/reset_members.rs` cuts the power before every single operation of this.
 
+use crate::backend::Dir;
 use crate::error::StorageError;
 use crate::files::meta::Vote;
 use crate::identifiers::{HistoryId, Proposer};
 use crate::log::Log;
-use crate::medium::Dir;
 use crate::membership::{Membership, MembershipError};
 use crate::record::{self, Header, KIND_MEMBERSHIP};
 use crate::recovery::recovered::Recovered;

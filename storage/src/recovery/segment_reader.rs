@@ -10,12 +10,12 @@
 
 use std::ops::Range;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{File, PAGE, is_media_error};
 use crate::buffer;
 use crate::error::{Doing, StorageError};
 use crate::identifiers::Incarnation;
 use crate::log::tail_marker::{Furthest, MARKER_LEN, TailMarker};
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{File, PAGE, is_medium_error};
 use crate::record::{self, HEADER_LEN, Record, RecordError, is_zero};
 use crate::warnings::{Survived, warn};
 
@@ -114,7 +114,7 @@ impl<F: File> SegmentReader<F> {
         self.unreadable.clear();
         match self.file.read_at(self.start, &mut self.buffer) {
             Ok(()) => Ok(()),
-            Err(error) if is_medium_error(&error) => {
+            Err(error) if is_media_error(&error) => {
                 warn(Survived::Read, self.file.path(), &error);
                 self.fill_by_pages()
             }
@@ -127,7 +127,7 @@ impl<F: File> SegmentReader<F> {
             let offset = self.start + at * PAGE;
             match self.file.read_with_retry(offset, page) {
                 Ok(()) => {}
-                Err(error) if is_medium_error(&error) => {
+                Err(error) if is_media_error(&error) => {
                     page.fill(0);
                     let range = offset..offset + page.len() as u64;
                     let detail = error.to_string();

@@ -7,6 +7,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::is_media_error;
+use crate::backend::{Dir, File};
 use crate::decision::{Decision, Found};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::{Identity, has_changed_cluster};
@@ -16,9 +19,6 @@ use crate::log::segment::{
     RECORDS_AT, SEGMENT_HEADER_LEN, SegmentHeader, SparseIndex, State, View, segment_name,
 };
 use crate::log::tail_marker::MARKER_LEN;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::is_medium_error;
-use crate::medium::{Dir, File};
 use crate::recovery::segment_reader::SegmentReader;
 
 /// No log reaches this index. Indexes below it can be incremented without overflow.
@@ -235,7 +235,7 @@ pub(crate) fn open_segment<D: Dir>(
     }
     let mut bytes = [0; SEGMENT_HEADER_LEN];
     match file.read_with_retry(0, &mut bytes) {
-        Err(error) if is_medium_error(&error) => {
+        Err(error) if is_media_error(&error) => {
             let detail = format!("the segment header cannot be read: {error}");
             return Err(StorageError::corrupt(&path, 0, detail));
         }

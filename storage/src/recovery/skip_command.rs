@@ -24,14 +24,14 @@
 //!
 //! `tests/skip_command.rs` cuts the power before every single operation of this.
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::known_peers::KnownPeers;
 use crate::files::patch::patch;
 use crate::files::small_file;
 use crate::identifiers::HistoryId;
 use crate::log::segment::segment_name;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File};
 use crate::record::{
     self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, u16_at, u64_at,
 };

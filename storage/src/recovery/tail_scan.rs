@@ -9,12 +9,12 @@
 
 use std::ops::RangeInclusive;
 
+use crate::backend::File;
 use crate::damage::Damage;
 use crate::error::StorageError;
 use crate::identifiers::Incarnation;
 use crate::log::segment::RECORDS_AT;
 use crate::log::tail_marker::Furthest;
-use crate::medium::File;
 use crate::record::{self, Record, is_zero};
 use crate::recovery::segment_reader::SegmentReader;
 use crate::recovery::segments::{DamagedSegment, SegmentScan};

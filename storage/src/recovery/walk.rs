@@ -1,9 +1,9 @@
 //! Reads the records of one segment from the front, and verifies that each follows the one before.
 
+use crate::backend::File;
 use crate::error::StorageError;
 use crate::log::loaded::LogSummary;
 use crate::log::segment::RECORDS_AT;
-use crate::medium::File;
 use crate::membership::Membership;
 use crate::record::{self, KIND_MEMBERSHIP, RecordError};
 use crate::recovery::segment_reader::BadRecord;

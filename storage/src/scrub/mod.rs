@@ -19,16 +19,16 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::is_media_error;
+use crate::backend::reserve::is_exhausted;
+use crate::backend::{Dir, File};
 use crate::buffer;
 use crate::damage::Damage;
 use crate::error::StorageError;
 use crate::log::Log;
 use crate::log::reader::Reader;
 use crate::log::segment::{SEGMENT_HEADER_LEN, SegmentHeader, State, View, segment_name};
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::is_medium_error;
-use crate::medium::reserve::is_exhausted;
-use crate::medium::{Dir, File};
 use crate::record::{self, HEADER_LEN, RecordError};
 use crate::recovery::segment_reader::SegmentReader;
 use crate::scrub::record_repair::{DamageLocation, Owner, RecordRepair};
@@ -327,7 +327,7 @@ impl<D: Dir> Scrub<D> {
         let want = (max_bytes.clamp(4096, BUFFER as u64)).min(len.saturating_sub(start)) as usize;
         buffer::resize(&mut self.buffer, want);
         if let Err(error) = file.read_at(start, &mut self.buffer) {
-            if !is_medium_error(&error) {
+            if !is_media_error(&error) {
                 let detail = format!("it cannot be read: {error}");
                 return self.damaged(self.next, start, detail);
             }

@@ -20,6 +20,9 @@
 
 use std::sync::Arc;
 
+use crate::backend::PAGE;
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::patch::patch;
 use crate::identifiers::Incarnation;
@@ -27,9 +30,6 @@ use crate::log::Log;
 use crate::log::reader::Reader;
 use crate::log::segment::{SegmentHeader, State, View, segment_name};
 use crate::log::tail_marker::{MARKER_LEN, MarkerKind, TailMarker};
-use crate::medium::PAGE;
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::{Dir, File};
 use crate::recovery::segment_reader::SegmentReader;
 use crate::warnings::{Survived, if_present};
 use crate::{entries, record};

@@ -16,16 +16,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard};
 
-use crate::buffer;
-use crate::lock::Mutex;
-use crate::medium::budget::Budget;
-use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
-use crate::medium::shared_bytes::SharedBytes;
-use crate::medium::worker::Work;
-use crate::medium::{
+use crate::backend::budget::Budget;
+use crate::backend::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
+use crate::backend::shared_bytes::SharedBytes;
+use crate::backend::worker::Work;
+use crate::backend::{
     ALIGNMENT, Dir, File, FileId, FlushError, FlushOptions, Flusher, LockError, Map, PAGE,
     SimulatedQueue, SimulatedTime,
 };
+use crate::buffer;
+use crate::lock::Mutex;
 use crate::simulated::queued_flush::QueuedFlush;
 
 /// The unit that a disk writes as a whole or not at all, in bytes.
@@ -295,7 +295,7 @@ impl Inode {
         left
     }
 
-    /// Drops data that a failed flush did not write: reads then show the contents of the medium.
+    /// Drops data that a failed flush did not write: reads then show the contents of the disk.
     fn drop_cache(&mut self) {
         for sector in 0..self.len.div_ceil(SECTOR) {
             if self.dirty.contains(&sector) || self.in_flight.contains_key(&sector) {
@@ -1091,7 +1091,7 @@ impl Flusher for MemoryFlusher {
         })
     }
 
-    fn backend(&self) -> &'static str {
+    fn flush_backend(&self) -> &'static str {
         if self.sync { "memory" } else { "none" }
     }
 }

@@ -1,8 +1,8 @@
-//! The disk of the tests and of the simulator: a [medium](crate::medium) in memory, which loses and
-//! tears unflushed writes, and fails on request.
+//! The disk of the tests and of the simulator: a [storage backend](crate::backend) in memory, which
+//! loses and tears unflushed writes, and fails on request.
 //!
 //! The simulator also needs two hooks in the real code:
-//! [`SimulatedTime`](crate::medium::SimulatedTime) gives this disk a speed, and
+//! [`SimulatedTime`](crate::backend::SimulatedTime) gives this disk a speed, and
 //! [`SteppedJournal`](crate::journal::SteppedJournal) runs a journal without its threads.
 
 pub mod memory;

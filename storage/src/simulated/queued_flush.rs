@@ -4,7 +4,7 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use crate::medium::{OnComplete, SimulatedQueue};
+use crate::backend::{OnComplete, SimulatedQueue};
 
 /// One flush at a time. Without a queue, each has ended as soon as it starts.
 #[derive(Default)]

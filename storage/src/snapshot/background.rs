@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver};
 
-use crate::medium::pool::Pool;
+use crate::backend::pool::Pool;
 
 /// Runs a job while its owner continues. Dropping the `Background` waits for the running job.
 #[derive(Debug)]

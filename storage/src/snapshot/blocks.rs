@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::{fmt, io, mem};
 
+use crate::backend::bad_sector::BesideBadSector;
+use crate::backend::budget::{PIECE_BYTES, Throttle};
+use crate::backend::{ALIGNMENT, File};
 use crate::buffer;
 use crate::error::{Doing, StorageError};
-use crate::medium::bad_sector::BesideBadSector;
-use crate::medium::budget::{PIECE_BYTES, Throttle};
-use crate::medium::{ALIGNMENT, File};
 use crate::snapshot::background::Background;
 use crate::warnings::{OrWarn, Survived};
 
@@ -389,8 +389,8 @@ impl<F: File> BlockReader<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::medium::Dir;
-    use crate::medium::PAGE;
+    use crate::backend::Dir;
+    use crate::backend::PAGE;
     use crate::simulated::memory::{Fault, Memory};
     use crate::{Disk, StorageError};
 
@@ -491,7 +491,7 @@ mod tests {
 
     #[test]
     fn beside_flushes_a_block_moves_in_pieces() {
-        let budget = Arc::new(crate::medium::budget::Budget::default());
+        let budget = Arc::new(crate::backend::budget::Budget::default());
         budget.note_flush(std::time::Instant::now() + std::time::Duration::from_secs(3600));
         let throttle = Arc::new(Throttle::new(Some(&budget), u64::MAX));
         let io_mode = IoMode {

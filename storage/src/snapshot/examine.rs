@@ -1,9 +1,9 @@
 //! Examines the files in a folder of snapshots, of any cluster, without changing anything. For
 //! tools.
 
+use crate::backend::{Dir, File};
 use crate::decision::SnapshotFound;
 use crate::error::{Doing, StorageError};
-use crate::medium::{Dir, File};
 use crate::snapshot::blocks::{BlockReader, IoMode};
 use crate::snapshot::check::{Checker, Owner};
 use crate::snapshot::format::CHUNK_SIZES;

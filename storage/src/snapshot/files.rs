@@ -2,8 +2,8 @@
 
 use std::io;
 
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
-use crate::medium::{Dir, File};
 use crate::snapshot::id::{BAD, FOLDER, PARTIAL, SnapshotId, UNFINISHED, WHOLE};
 use crate::snapshot::reclaim::Reclaim;
 use crate::snapshot::store::Snapshots;

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, Weak};
 
+use crate::backend::budget::Throttle;
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::lock::Mutex;
-use crate::medium::budget::Throttle;
-use crate::medium::{Dir, File};
 use crate::snapshot::blocks::IoMode;
 use crate::snapshot::check::Owner;
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
@@ -21,7 +21,7 @@ pub(super) struct Folder<D: Dir> {
     pub(super) cluster_id: AtomicU64,
     pub(super) group_id: u32,
     pub(super) io_mode: IoMode,
-    /// The headroom of each pass over a file (`medium/budget.rs`).
+    /// The headroom of each pass over a file (`backend/budget.rs`).
     pub(super) headroom: AtomicU64,
     pub(super) inventory: Mutex<Inventory>,
     /// Keeps the directory locked while a snapshot is being written.

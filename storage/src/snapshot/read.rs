@@ -4,10 +4,10 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::backend::budget::Throttle;
+use crate::backend::{Dir, File};
 use crate::buffer;
 use crate::error::{Doing, StorageError};
-use crate::medium::budget::Throttle;
-use crate::medium::{Dir, File};
 use crate::snapshot::blocks::BlockReader;
 use crate::snapshot::check::{Checker, Piece};
 use crate::snapshot::folder::Folder;

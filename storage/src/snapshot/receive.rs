@@ -12,9 +12,9 @@ use std::io;
 use std::mem;
 use std::sync::Arc;
 
+use crate::backend::{Dir, File as _};
 use crate::error::{Doing, StorageError};
 use crate::files::machine_format::MachineFormat;
-use crate::medium::{Dir, File as _};
 use crate::snapshot::blocks::{BlockReader, BlockWriter};
 use crate::snapshot::check::Checker;
 use crate::snapshot::folder::Folder;

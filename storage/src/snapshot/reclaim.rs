@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::medium::budget::Throttle;
-use crate::medium::{Dir, File};
+use crate::backend::budget::Throttle;
+use crate::backend::{Dir, File};
 use crate::warnings::{Survived, warn};
 
 /// Bytes freed at a time.

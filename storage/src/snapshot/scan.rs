@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::backend::Dir;
 use crate::decision::SnapshotFound;
 use crate::decision::{Decision, Found};
 use crate::error::{Doing, StorageError};
 use crate::files::identity::Identity;
-use crate::medium::Dir;
 use crate::options::Options;
 use crate::snapshot::files::FileKind;
 use crate::snapshot::id::{FOLDER, SnapshotId, SnapshotMeta, WHOLE};

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::backend::budget::Throttle;
+use crate::backend::{Dir, File};
 use crate::error::{Doing, StorageError};
 use crate::files::clock::ClockFile;
 use crate::files::holds::HoldsFile;
 use crate::files::identity::Identity;
 use crate::files::marker::MarkerFile;
 use crate::lock::Mutex;
-use crate::medium::budget::Throttle;
-use crate::medium::{Dir, File};
 use crate::options::Options;
 use crate::snapshot::blocks::{BlockReader, IoMode};
 use crate::snapshot::folder::{Folder, Inventory};

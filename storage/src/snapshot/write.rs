@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::mem;
 use std::sync::Arc;
 
+use crate::backend::Dir;
 use crate::error::{Doing, StorageError};
-use crate::medium::Dir;
 use crate::record::u32_at;
 use crate::snapshot::blocks::BlockWriter;
 use crate::snapshot::folder::Folder;

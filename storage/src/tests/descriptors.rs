@@ -10,11 +10,11 @@ use std::thread;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::*;
+use crate::backend::parallel;
+use crate::backend::pool::{MAX_THREADS, Pool};
+use crate::backend::reserve::{Share, is_exhausted};
 use crate::log::MAX_OPEN;
 use crate::log::handle::Handle;
-use crate::medium::parallel;
-use crate::medium::pool::{MAX_THREADS, Pool};
-use crate::medium::reserve::{Share, is_exhausted};
 use crate::simulated::memory::Loss;
 use crate::{Disk, Env, FlushBackend, max_descriptors, min_descriptors};
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
 use super::*;
+use crate::backend::disk_file::DiskFile;
+use crate::backend::worker::Work;
 use crate::journal::JournaledFile;
-use crate::medium::disk_file::DiskFile;
-use crate::medium::worker::Work;
 use crate::{Env, FlushBackend, SharedDisk};
 
 const BACKENDS: [FlushBackend; 2] = [FlushBackend::Auto, FlushBackend::Thread];

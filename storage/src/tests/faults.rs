@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use super::*;
 use crate::Disk;
-use crate::medium::File as _;
+use crate::backend::File as _;
 use crate::simulated::memory::{Fault, Loss};
 
 /// Checks that every call returns the first error.

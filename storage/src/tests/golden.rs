@@ -9,11 +9,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::*;
+use crate::backend::File;
 use crate::decision::Action;
 use crate::files::exclusion::Mismatch;
 use crate::identifiers::{HistoryId, Incarnation};
 use crate::journal::{Journal, JournalOptions, Journaled};
-use crate::medium::File;
 use crate::simulated::memory::Loss;
 use crate::{Disk, Exclusion, HostDirectory, HostIdentity};
 

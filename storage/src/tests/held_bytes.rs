@@ -3,10 +3,10 @@
 
 use super::*;
 use crate::Disk;
-use crate::medium::File;
+use crate::backend::File;
 
 /// Runs a test on a real directory, and on one in memory.
-macro_rules! on_each_medium {
+macro_rules! on_each_backend {
     ($test:ident) => {
         let folder = tempfile::tempdir().expect("a temporary directory");
         $test(&Disk::new(folder.path()));
@@ -25,7 +25,7 @@ fn a_slice_survives_a_truncation() {
         log.append_some(3, 2, 100);
         assert_eq!(held, batch(2, 4, 1, 100));
     }
-    on_each_medium!(test);
+    on_each_backend!(test);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_later_opening_that_reuses_the_file_reaches_neither_slice_nor_reader() {
             assert!(found.is_none_or(|found| found.as_ref() == batch(first, 4, 1, 1000)));
         }
     }
-    on_each_medium!(test);
+    on_each_backend!(test);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn an_old_reader_finds_no_record_of_a_later_leader() {
         assert_eq!(contents(&reader, 1, 2), in_term(1, 2, 1));
         assert!(reader.slice(3, 4, 4096).is_none());
     }
-    on_each_medium!(test);
+    on_each_backend!(test);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_held_lock_keeps_a_later_opening_away() {
         drop(lock);
         try_open(dir).expect("it is free");
     }
-    on_each_medium!(test);
+    on_each_backend!(test);
 }
 
 #[test]
@@ -93,5 +93,5 @@ fn a_slice_of_a_map_survives_a_write() {
         assert_eq!(held, [&b"eleven bytes"[..], b"leven", b""]);
         assert_eq!(map.slice(8..20), b"twelve bytes");
     }
-    on_each_medium!(test);
+    on_each_backend!(test);
 }

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use super::*;
+use crate::backend::worker::Work;
+use crate::backend::{OnComplete, SimulatedQueue, SimulatedTime};
 use crate::journal::{JournalOptions, Journaled, SteppedJournal, ThreadWaits, replay};
-use crate::medium::worker::Work;
-use crate::medium::{OnComplete, SimulatedQueue, SimulatedTime};
 use crate::simulated::memory::Loss;
 
 const QUICK_US: u64 = 100;

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use super::*;
+use crate::backend::File;
 use crate::files::small_file;
 use crate::identifiers::{HistoryId, Incarnation};
-use crate::medium::File;
 use crate::migration::{migrate, old_cluster_id};
 use crate::simulated::memory::{Fault, Loss};
 

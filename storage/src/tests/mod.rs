@@ -32,9 +32,9 @@ mod truncate;
 mod unreadable;
 pub(crate) mod warnings;
 
+use crate::backend::Dir;
 use crate::entries::EntryWriter;
 use crate::identifiers::{HistoryId, Proposer};
-use crate::medium::Dir;
 use crate::record::{Header, Records, encode_into};
 use crate::{
     FlushState, Log, MachineFormat, Member, Membership, Memory, Options, Reclaim, Recovered,

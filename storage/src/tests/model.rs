@@ -111,14 +111,14 @@ impl Model {
     }
 }
 
-/// The operations that the tests need of a medium beyond `Dir`.
-trait Medium: Dir {
+/// The operations that the tests need of a storage backend beyond `Dir`.
+trait TestBackend: Dir {
     fn hold(&self, hold: bool);
-    /// Returns the medium as a stop leaves it.
+    /// Returns the directory as a stop leaves it.
     fn stop(&self, seed: Option<u64>) -> Self;
 }
 
-impl Medium for Memory {
+impl TestBackend for Memory {
     fn hold(&self, hold: bool) {
         self.hold_flushes(hold);
     }
@@ -136,7 +136,7 @@ impl Medium for Memory {
 }
 
 /// All flushes go through a journal, and each start replays one.
-impl Medium for Journaled<Memory> {
+impl TestBackend for Journaled<Memory> {
     fn hold(&self, hold: bool) {
         on_memory(self).hold(hold);
     }
@@ -148,7 +148,7 @@ impl Medium for Journaled<Memory> {
     }
 }
 
-impl Medium for Disk {
+impl TestBackend for Disk {
     fn hold(&self, _: bool) {}
 
     fn stop(&self, _: Option<u64>) -> Disk {
@@ -157,7 +157,7 @@ impl Medium for Disk {
 }
 
 /// A log and its model, side by side.
-struct Session<'a, D: Medium> {
+struct Session<'a, D: TestBackend> {
     dir: D,
     options: &'a Options,
     /// `None` only while the log is being reopened.
@@ -168,7 +168,7 @@ struct Session<'a, D: Medium> {
     flush: Option<(u64, usize)>,
 }
 
-impl<D: Medium> Session<'_, D> {
+impl<D: TestBackend> Session<'_, D> {
     fn log(&mut self) -> &mut Log<D> {
         self.log.as_mut().expect("the log is open")
     }
@@ -348,7 +348,7 @@ impl<D: Medium> Session<'_, D> {
     }
 }
 
-fn play<D: Medium>(dir: D, options: &Options, ops: &[Op]) {
+fn play<D: TestBackend>(dir: D, options: &Options, ops: &[Op]) {
     let mut session = Session {
         dir,
         options,

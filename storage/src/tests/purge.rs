@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::Disk;
+use crate::backend::{File, FileId};
 use crate::log::preallocate::FIRST_SEGMENT;
 use crate::log::segment::segment_name;
-use crate::medium::{File, FileId};
 use crate::simulated::memory::{Fault, Loss};
 
 #[test]

@@ -194,7 +194,7 @@ fn records_that_do_not_belong_there_are_refused() {
     let bytes = |memory: &Memory| {
         let mut bytes = vec![0; 16 << 10];
         let file = memory.open(&name).expect("it is there");
-        crate::medium::File::read_at(&file, 0, &mut bytes).expect("it can be read");
+        crate::backend::File::read_at(&file, 0, &mut bytes).expect("it can be read");
         bytes
     };
     let before = bytes(&memory);

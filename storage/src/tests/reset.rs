@@ -335,7 +335,7 @@ fn an_outdated_reset_intent_does_not_remove_newer_records() {
     let newest = |memory: &Memory| {
         let file = memory.open("meta").expect("there");
         let mut bytes = vec![0; 8192];
-        crate::medium::File::read_at(&file, 0, &mut bytes).expect("read");
+        crate::backend::File::read_at(&file, 0, &mut bytes).expect("read");
         let sequence = |at: usize| crate::record::u64_at(&bytes, at + 16);
         if sequence(0) > sequence(4096) {
             0

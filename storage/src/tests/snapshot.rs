@@ -259,7 +259,7 @@ fn a_full_disk_fails_only_the_snapshot() {
         })
         .map(|name| {
             let file = memory.open(&name).expect("there");
-            crate::medium::File::length(&file).expect("its length")
+            crate::backend::File::length(&file).expect("its length")
         })
         .sum();
     memory.set_capacity(Some(files + used + 3000));

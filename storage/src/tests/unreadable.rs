@@ -4,11 +4,11 @@
 use super::record_repair::repair_all;
 use super::rot::{flip, offset_of, open_small, open_with, small_synced_log, synced_log};
 use super::*;
+use crate::backend::File;
 use crate::decision::{Action, Found};
 use crate::identifiers::Incarnation;
 use crate::inspect::{ReadOnly, dump, inspect_in};
 use crate::log::segment::segment_name;
-use crate::medium::File;
 use crate::simulated::memory::{Fault, Loss};
 use std::ops::ControlFlow;
 

@@ -1,5 +1,5 @@
-//! Tests of power cuts on the file systems of `storage/src/medium/file_system.rs`, with and without
-//! a write cache. They need root.
+//! Tests of power cuts on the file systems of `storage/src/backend/file_system.rs`, with and
+//! without a write cache. They need root.
 //!
 //! A test cuts the power by copying the image behind a loop device. That copy includes what a real
 //! disk would have had only in its cache, so the test also checks that each flush of a log has sent
@@ -9,7 +9,7 @@
 use std::io::Write;
 use std::ops::RangeInclusive;
 
-use storage::medium::file_system::FileSystem;
+use storage::backend::file_system::FileSystem;
 use storage::{HistoryId, MachineFormat, Member, Membership, SnapshotMeta, Vote};
 
 use super::*;

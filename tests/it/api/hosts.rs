@@ -80,7 +80,7 @@ pub(super) fn commit(node: &Node, command: &[u8]) -> u64 {
 /// direct write runs.
 #[test]
 fn a_busy_node_flushes_by_direct_writes_and_its_journal_ends_with_it() {
-    use storage::medium::file_system::FileSystem;
+    use storage::backend::file_system::FileSystem;
 
     let dir = tempfile::tempdir().expect("a temporary directory");
     let has_io_uring = storage::Env::start(dir.path(), storage::FlushBackend::Uring).is_ok();

@@ -8,7 +8,7 @@ use ringraft::error::ShutdownError;
 use ringraft::feed::{AppliedBatch, FeedEvent, FeedItem, Position, SubscribeError, Subscription};
 use ringraft::session::{Request, Session, SessionLimits, Sessions};
 use ringraft::{Batch, Node, StateMachine};
-use storage::medium::disk::DiskLock;
+use storage::backend::disk::DiskLock;
 
 use super::on_disk::{Tally, fill_and_snapshot, start_single};
 use super::{DEADLINE, PLANS, Places, Rig, answer, block_on, commit, hasty, until};

@@ -10,7 +10,7 @@ use storage::{Dir, SnapshotExport, Snapshots, StorageError, StoredHold};
 use crate::state_machine::EntryStamp;
 use crate::types::Index;
 
-/// [`Snapshots`] on any medium.
+/// [`Snapshots`] on any storage backend.
 pub(crate) trait Files: Send {
     fn export(&self) -> Result<Option<SnapshotExport>, StorageError>;
     fn stamp(&self, index: Index) -> Option<EntryStamp>;

@@ -15,8 +15,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use storage::backend::budget::{PIECE_BYTES, Throttle};
 use storage::feed::FeedCheck;
-use storage::medium::budget::{PIECE_BYTES, Throttle};
 use storage::scrub::Scrub;
 use storage::scrub::record_repair::{RecordRepair, RepairError, RepairedRecords};
 use storage::{Dir, SnapshotId, Snapshots, StorageError};

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use storage::medium::budget::{PIECE_BYTES, Throttle};
+use storage::backend::budget::{PIECE_BYTES, Throttle};
 use storage::{Dir, Reader};
 
 use crate::flow::links::rings::TransferEvent;

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use storage::medium::File;
+use storage::backend::File;
 use storage::{Dir, Memory};
 
 use crate::sim::capacity::machine::Ballast;

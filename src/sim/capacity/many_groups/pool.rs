@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
 use ringbuf::Waker;
-use storage::medium::pool::MAX_THREADS;
+use storage::backend::pool::MAX_THREADS;
 
 use crate::runtime::loan::Borrower;
 use crate::runtime::offload::{Home, Job, Outcome};

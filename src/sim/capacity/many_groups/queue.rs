@@ -7,8 +7,8 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use storage::backend::{OnComplete, SimulatedQueue, SimulatedTime};
 use storage::lock::Mutex;
-use storage::medium::{OnComplete, SimulatedQueue, SimulatedTime};
 
 use crate::sim::capacity::bulk_time::Waits;
 use crate::sim::node::clock::NodeClock;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
 use ringbuf::{ReadySet, Sleeper};
+use storage::backend::OnComplete;
 use storage::journal::{Journaled, SteppedJournal, ThreadWaits, replay};
-use storage::medium::OnComplete;
 use storage::{Memory, StorageError};
 
 use crate::config::Config;

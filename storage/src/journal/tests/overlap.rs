@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::FlushState;
+use crate::backend::direct::WriteOutcome;
 use crate::journal::overlap::MAX_BATCHES;
-use crate::medium::direct::WriteOutcome;
 
 struct Host {
     memory: Memory,

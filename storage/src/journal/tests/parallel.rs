@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::*;
-use crate::medium::LockError;
+use crate::backend::LockError;
 use crate::simulated::memory::{MemoryFile, MemoryFlusher, MemoryLock};
 
 /// A disk in memory on which the journal uses its threads.

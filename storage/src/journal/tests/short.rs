@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use super::*;
+use crate::backend::direct::WriteOutcome;
 use crate::journal::state::{JournalState, ThreadState};
-use crate::medium::direct::WriteOutcome;
 use crate::tests::warnings::count_lines;
 use crate::{Env, FlushBackend, FlushState, SharedDisk};
 

@@ -21,10 +21,10 @@
 //! | recording new peers | a pool behind `transfer` |
 //! | the checkpoint of a shutdown | a pool behind the thread that applies |
 //! | writing, restoring and verifying snapshots | a pool behind `background`; half of its threads are reserved for groups that stop |
-//! | preparing and purging segments | a pool of low priority (`storage/src/medium/worker.rs`) |
+//! | preparing and purging segments | a pool of low priority (`storage/src/backend/worker.rs`) |
 //! | votes and records outside the journal | io_uring's workers, or else a pool |
 //! | long flushes beside a batch | a pool behind the journal's thread |
-//! | the journal's write-back, close and replay | threads that end with the step (`storage/src/medium/parallel.rs`) |
+//! | the journal's write-back, close and replay | threads that end with the step (`storage/src/backend/parallel.rs`) |
 //! | opening groups with `Builder::start_all` | the same |
 //!
 //! A host that runs a single group needs further threads only for its snapshots, and a running
@@ -49,9 +49,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 
+use crate::backend::reserve::Share;
+use crate::backend::{affinity, job};
 use crate::lock::{Condvar, Mutex};
-use crate::medium::reserve::Share;
-use crate::medium::{affinity, job};
 
 /// The most threads of a pool, or of a parallel step (`parallel.rs`): the queue depth of a SATA
 /// disk.

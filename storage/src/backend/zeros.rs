@@ -10,7 +10,7 @@
 use std::os::unix::fs::FileExt;
 use std::{fs, io};
 
-use crate::medium::budget::{PIECE_BYTES, Throttle};
+use crate::backend::budget::{PIECE_BYTES, Throttle};
 
 /// Bytes that are written and flushed at a time. A flush of the running log may have to wait for so
 /// many.

@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-use crate::medium::budget::Budget;
-use crate::medium::flush::FlushService;
-use crate::medium::reserve::{self, Share};
-use crate::medium::worker::Worker;
+use crate::backend::budget::Budget;
+use crate::backend::flush::FlushService;
+use crate::backend::reserve::{self, Share};
+use crate::backend::worker::Worker;
 use crate::warnings::{Survived, warn};
 
 /// Clones are the same environment.

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
 
-use crate::medium::disk::Disk;
-use crate::medium::disk_file::{DiskFile, OpenFile};
-use crate::medium::flush::DiskFlusher;
-use crate::medium::{Dir, FlushBackend, FlushOptions, Flusher};
+use crate::backend::disk::Disk;
+use crate::backend::disk_file::{DiskFile, OpenFile};
+use crate::backend::flush::DiskFlusher;
+use crate::backend::{Dir, FlushBackend, FlushOptions, Flusher};
 
 /// Length of the file, in bytes. Appends start over at its end.
 const LEN: u64 = 4 << 20;
@@ -129,13 +129,13 @@ impl Probe {
             }
             Method::WriteFdatasync => By::Fdatasync,
             Method::WriteUring | Method::WriteThread => {
-                let backend = if method == Method::WriteUring {
+                let flush_backend = if method == Method::WriteUring {
                     FlushBackend::Uring
                 } else {
                     FlushBackend::Thread
                 };
                 let options = FlushOptions {
-                    backend,
+                    flush_backend,
                     sync: true,
                     ..FlushOptions::default()
                 };

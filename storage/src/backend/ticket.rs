@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::{fmt, io};
 
+use crate::backend::disk_file::DiskFile;
+use crate::backend::{FlushError, OnComplete};
 use crate::mailbox::Mailbox;
-use crate::medium::disk_file::DiskFile;
-use crate::medium::{FlushError, OnComplete};
 
 /// Belongs to one log, and is used again for each of its flushes.
 pub(crate) struct Ticket {

@@ -4,10 +4,10 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use crate::backend::File;
+use crate::backend::pool::Pool;
+use crate::backend::ticket::{Request, Ticket};
 use crate::lock::{Condvar, Mutex};
-use crate::medium::File;
-use crate::medium::pool::Pool;
-use crate::medium::ticket::{Request, Ticket};
 
 /// The threads for a single log. An idle sync flushes two files, and the log's next records must
 /// not wait for those flushes.

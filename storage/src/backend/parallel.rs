@@ -3,10 +3,10 @@
 
 use std::thread;
 
+pub use crate::backend::pool::MAX_THREADS;
+use crate::backend::reserve::Share;
+use crate::backend::{Dir, affinity, job};
 use crate::lock::Mutex;
-pub use crate::medium::pool::MAX_THREADS;
-use crate::medium::reserve::Share;
-use crate::medium::{Dir, affinity, job};
 
 /// Calls `run` for each item on at most `threads` threads, one of which is the caller's. Returns
 /// when all calls have ended. With one thread it keeps the order, and does not allocate.

@@ -1,4 +1,5 @@
-//! The interface to disks: the directories, files, maps and flushes that the log needs.
+//! The interface of a *storage backend*: the directories, files, maps and flushes that the log
+//! needs.
 //!
 //! There are two implementations: [`disk`] for real files, flushed through io_uring or by a thread,
 //! and [`simulated`](crate::simulated), which forgets and tears unflushed writes like a disk.
@@ -67,13 +68,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use crate::backend::budget::Budget;
+use crate::backend::direct::{DirectWriter, OnWritten};
+use crate::backend::shared_bytes::SharedBytes;
+pub use crate::backend::simulated_time::{SimulatedQueue, SimulatedTime};
+use crate::backend::worker::Work;
 use crate::identifiers::Incarnation;
 use crate::lock::Mutex;
-use crate::medium::budget::Budget;
-use crate::medium::direct::{DirectWriter, OnWritten};
-use crate::medium::shared_bytes::SharedBytes;
-pub use crate::medium::simulated_time::{SimulatedQueue, SimulatedTime};
-use crate::medium::worker::Work;
 
 /// The alignment for direct I/O, in memory and in the file, in bytes. Sufficient for any disk.
 pub const ALIGNMENT: usize = 4096;
@@ -88,7 +89,7 @@ pub(crate) const PAGE: u64 = 4096;
 /// Whether the disk failed to read bytes of an existing file: a bad sector, or a wrong checksum of
 /// the device or file system. Other errors, such as a missing permission, do not mean that the file
 /// is damaged.
-pub(crate) fn is_medium_error(error: &io::Error) -> bool {
+pub(crate) fn is_media_error(error: &io::Error) -> bool {
     // EIO everywhere. On Linux also ENODATA, EBADMSG, EILSEQ, EUCLEAN and EREMOTEIO.
     const OF_LINUX: [i32; 5] = [61, 74, 84, 117, 121];
     match error.raw_os_error() {
@@ -174,7 +175,7 @@ pub trait Dir: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// The space on the medium that any process can still use, in bytes. `None` if it is unknown.
+    /// The space on the volume that any process can still use, in bytes. `None` if it is unknown.
     fn free_bytes(&self) -> Option<u64> {
         None
     }
@@ -194,8 +195,8 @@ pub trait Dir: Clone + Send + Sync + 'static {
     fn flusher(&self, options: &FlushOptions) -> io::Result<Self::Flusher>;
 
     /// Creates a writer for direct writes, which reports each completion to `on_written`. `None` if
-    /// the medium supports no writer, or no further writer: a journal asks for several writers,
-    /// whose writes overlap.
+    /// the storage backend supports no writer, or no further writer: a journal asks for several
+    /// writers, whose writes overlap.
     fn direct_writer(&self, _on_written: OnWritten) -> Option<Box<dyn DirectWriter<Self::File>>> {
         None
     }
@@ -216,7 +217,7 @@ pub trait Dir: Clone + Send + Sync + 'static {
         None
     }
 
-    /// The clock that times flushes. `None` on a medium whose flushes take no time.
+    /// The clock that times flushes. `None` on a storage backend whose flushes take no time.
     fn now(&self) -> Option<Instant> {
         if Self::BACKGROUND {
             Some(Instant::now())
@@ -383,7 +384,7 @@ pub trait Flusher: Send {
     }
 
     /// Name of the flush method, for logs.
-    fn backend(&self) -> &'static str;
+    fn flush_backend(&self) -> &'static str;
 }
 
 /// A flush that failed.
@@ -416,7 +417,7 @@ pub type OnComplete = Arc<dyn Fn() + Send + Sync>;
 #[derive(Clone, Default)]
 pub struct FlushOptions {
     /// The flush method.
-    pub backend: FlushBackend,
+    pub flush_backend: FlushBackend,
     /// Whether to flush at all. With `false` a flush completes at once and makes nothing durable.
     pub sync: bool,
     /// The incarnation of the log's directory. A journal records the incarnation with each entry.
@@ -428,7 +429,7 @@ pub struct FlushOptions {
 impl std::fmt::Debug for FlushOptions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FlushOptions")
-            .field("backend", &self.backend)
+            .field("flush_backend", &self.flush_backend)
             .field("sync", &self.sync)
             .field("incarnation", &self.incarnation)
             .field("on_complete", &self.on_complete.is_some())

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use crate::medium::ALIGNMENT;
+use crate::backend::ALIGNMENT;
 
-/// Makes one direct write at a time: see [`Dir::direct_writer`](crate::medium::Dir::direct_writer).
+/// Makes one direct write at a time: see
+/// [`Dir::direct_writer`](crate::backend::Dir::direct_writer).
 pub trait DirectWriter<F>: Send + Sync {
     /// Starts to write `pages` at `offset`, a multiple of [`ALIGNMENT`]. Does not wait for the
     /// disk. The writer drops `pages`, and then reports the end, once. That may happen before this

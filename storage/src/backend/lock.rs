@@ -8,8 +8,8 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::medium::LockError;
-use crate::medium::disk_file::MAX_INTERRUPTIONS;
+use crate::backend::LockError;
+use crate::backend::disk_file::MAX_INTERRUPTIONS;
 
 /// How often, and after which pause, an exclusive lock is tried again while only readers hold it. A
 /// tool that looks whether a node runs holds it for microseconds, and must not make a start fail.

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::io::Errno;
 
-use crate::medium::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
-use crate::medium::disk_file::DiskFile;
-use crate::medium::uring::{Uring, Write};
+use crate::backend::direct::{DirectWriter, OnWritten, Pages, WriteOutcome};
+use crate::backend::disk_file::DiskFile;
+use crate::backend::uring::{Uring, Write};
 
 pub(crate) struct UringWriter {
     uring: Arc<Uring>,
@@ -77,8 +77,8 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::medium::disk::Disk;
-    use crate::medium::{Dir, File};
+    use crate::backend::disk::Disk;
+    use crate::backend::{Dir, File};
     use crate::tests::skip;
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::medium::disk_file::retry_interrupted;
+use crate::backend::disk_file::retry_interrupted;
 
 /// A handle that does not keep the descriptor open. Without its [`Env`](crate::Env) it does
 /// nothing.

@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::medium::reserve::{RESERVED, is_own_limit};
+use crate::backend::reserve::{RESERVED, is_own_limit};
 
 /// Descriptors that are always in use, whatever the number of logs: the lock, the reserve's own,
 /// io_uring and its eventfd.

@@ -52,13 +52,13 @@ use io_uring::{IoUring, Probe, opcode, squeue, types};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::ReadWriteFlags;
 
+use crate::backend::direct::Pages;
+use crate::backend::disk_file::{DiskFile, retry_interrupted};
+use crate::backend::pool::Pool;
+use crate::backend::ticket::{Request, Ticket};
+use crate::backend::uring_submitter::{Submitter, survives_freeze};
+use crate::backend::{File, affinity, job};
 use crate::combiner::Combiner;
-use crate::medium::direct::Pages;
-use crate::medium::disk_file::{DiskFile, retry_interrupted};
-use crate::medium::pool::Pool;
-use crate::medium::ticket::{Request, Ticket};
-use crate::medium::uring_submitter::{Submitter, survives_freeze};
-use crate::medium::{File, affinity, job};
 
 /// Files in the ring at a time: the bits of [`Uring::free`].
 const SLOTS: usize = affinity::RING_ENTRIES as usize;
@@ -681,8 +681,8 @@ mod tests {
     use rustix::io::Errno;
 
     use super::*;
-    use crate::medium::disk::Disk;
-    use crate::medium::{Dir, FlushError};
+    use crate::backend::disk::Disk;
+    use crate::backend::{Dir, FlushError};
 
     /// Skips the test if this machine forbids io_uring.
     fn uring() -> Option<Uring> {

@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 use std::time::Instant;
 
-use crate::medium::OnComplete;
-use crate::medium::worker::Work;
+use crate::backend::OnComplete;
+use crate::backend::worker::Work;
 
 /// The clock of a simulated disk and of its budget for bulk I/O.
 pub trait SimulatedTime: Debug + Send + Sync + std::panic::RefUnwindSafe {

@@ -22,11 +22,11 @@ use rustix::fs::{Mode, OFlags, fcntl_getfl};
 use rustix::io::Errno;
 
 #[cfg(target_os = "linux")]
-use crate::medium::ALIGNMENT;
+use crate::backend::ALIGNMENT;
 #[cfg(target_os = "linux")]
-use crate::medium::file_system::has_durable_direct_writes;
-use crate::medium::reserve::ReservedFile;
-use crate::medium::{File, FileId, Map, PAGE};
+use crate::backend::file_system::has_durable_direct_writes;
+use crate::backend::reserve::ReservedFile;
+use crate::backend::{File, FileId, Map, PAGE};
 
 /// How often an interrupted call is repeated at most. More interruptions in a row are not chance
 /// but a fault.
@@ -304,8 +304,8 @@ impl File for DiskFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::medium::Dir;
-    use crate::medium::disk::Disk;
+    use crate::backend::Dir;
+    use crate::backend::disk::Disk;
 
     #[test]
     fn parts_are_written_in_order_and_visible_in_the_map() {

@@ -15,17 +15,17 @@ use std::sync::{Arc, OnceLock};
 #[cfg(target_os = "linux")]
 use rustix::io::Errno;
 
-use crate::medium::budget::{Budget, Throttle};
-use crate::medium::direct::{DirectWriter, OnWritten};
-use crate::medium::disk_env::DiskEnv;
-use crate::medium::disk_file::DiskFile;
+use crate::backend::budget::{Budget, Throttle};
+use crate::backend::direct::{DirectWriter, OnWritten};
+use crate::backend::disk_env::DiskEnv;
+use crate::backend::disk_file::DiskFile;
 #[cfg(target_os = "linux")]
-use crate::medium::disk_file::retry_interrupted;
-use crate::medium::flush::{DiskFlusher, FlushService};
-pub use crate::medium::lock::DiskLock;
-use crate::medium::reserve::{self, ReservedFile};
-use crate::medium::worker::Work;
-use crate::medium::{Dir, FileId, FlushOptions, LockError, private, zeros};
+use crate::backend::disk_file::retry_interrupted;
+use crate::backend::flush::{DiskFlusher, FlushService};
+pub use crate::backend::lock::DiskLock;
+use crate::backend::reserve::{self, ReservedFile};
+use crate::backend::worker::Work;
+use crate::backend::{Dir, FileId, FlushOptions, LockError, private, zeros};
 use crate::warnings::{Survived, warn};
 
 /// Allocates the space of a new file. `false` if the call is not supported, or interrupted again
@@ -295,7 +295,7 @@ impl Dir for Disk {
         let on_complete = options.on_complete.clone();
         Ok(match self.0.env.flusher() {
             Some(service) => DiskFlusher::shared(service.clone(), on_complete),
-            None => DiskFlusher::alone(FlushService::start(options.backend)?, on_complete),
+            None => DiskFlusher::alone(FlushService::start(options.flush_backend)?, on_complete),
         })
     }
 
@@ -322,7 +322,7 @@ impl Dir for Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::medium::File;
+    use crate::backend::File;
 
     #[test]
     fn a_new_file_is_allocated_and_zero() {

@@ -9,17 +9,17 @@
 
 use std::io;
 
-use crate::medium::direct::Pages;
-use crate::medium::{File, PAGE, is_medium_error};
+use crate::backend::direct::Pages;
+use crate::backend::{File, PAGE, is_media_error};
 use crate::warnings::{Survived, warn};
 
 /// Reads and writes of any [`File`] that go past the page cache when it fails.
 pub(crate) trait BesideBadSector: File {
-    /// Like [`File::read_at`], but a medium error means that one of the pages of these bytes is
+    /// Like [`File::read_at`], but a media error means that one of the pages of these bytes is
     /// unreadable.
     fn read_with_retry(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         match self.read_at(offset, out) {
-            Err(error) if is_medium_error(&error) => warn(Survived::Read, self.path(), &error),
+            Err(error) if is_media_error(&error) => warn(Survived::Read, self.path(), &error),
             read => return read,
         }
         let (mut at, mut rest) = (offset, out);
@@ -29,7 +29,7 @@ pub(crate) trait BesideBadSector: File {
             // Ask the cache first for each page: after a failed flush it has newer bytes than the
             // disk.
             match self.read_at(at, part) {
-                Err(error) if is_medium_error(&error) => read_in_page(self, at, part)?,
+                Err(error) if is_media_error(&error) => read_in_page(self, at, part)?,
                 read => read?,
             }
             (at, rest) = (at + len as u64, later);
@@ -70,7 +70,7 @@ pub(crate) fn is_cacheable(file: &impl File, from: u64, to: u64) -> io::Result<b
     }
     for at in [from, to - 1] {
         match file.read_at(at, &mut [0]) {
-            Err(error) if is_medium_error(&error) => {
+            Err(error) if is_media_error(&error) => {
                 warn(Survived::Read, file.path(), &error);
                 return Ok(false);
             }

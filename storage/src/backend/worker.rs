@@ -30,9 +30,9 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::thread::{self, JoinHandle};
 
+use crate::backend::low_priority::at_low_priority;
+use crate::backend::pool::Pool;
 use crate::lock::Mutex;
-use crate::medium::low_priority::at_low_priority;
-use crate::medium::pool::Pool;
 
 /// Does the waiting jobs of one log. Must not panic.
 pub type Work = Arc<dyn Fn() + Send + Sync>;

@@ -10,8 +10,8 @@
 //! Invariants:
 //! - A job waits only for a time, never for another job or a flush.
 //! - No more than one pause is booked for each job that exists.
-//! - A medium without threads has a budget only in simulated time, so no real clock decides the
-//!   order of its operations.
+//! - A storage backend without threads has a budget only in simulated time, so no real clock
+//!   decides the order of its operations.
 //!
 //! # The headroom of each job
 //!
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::medium::simulated_time::SimulatedTime;
+use crate::backend::simulated_time::SimulatedTime;
 
 /// The bytes of one request beside flushes. A disk takes about as long for them as for a flush.
 pub const PIECE_BYTES: usize = 256 << 10;

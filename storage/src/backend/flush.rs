@@ -5,16 +5,16 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-use crate::medium::completion_event::CompletionEvent;
-use crate::medium::direct::{DirectWriter, OnWritten};
-use crate::medium::disk_file::DiskFile;
-use crate::medium::flush_thread::FlushThread;
-use crate::medium::ticket::Ticket;
+use crate::backend::completion_event::CompletionEvent;
+use crate::backend::direct::{DirectWriter, OnWritten};
+use crate::backend::disk_file::DiskFile;
+use crate::backend::flush_thread::FlushThread;
+use crate::backend::ticket::Ticket;
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
-use crate::medium::uring::Uring;
+use crate::backend::uring::Uring;
 #[cfg(all(target_os = "linux", feature = "io-uring"))]
-use crate::medium::uring_writer::UringWriter;
-use crate::medium::{FlushBackend, FlushError, Flusher, OnComplete};
+use crate::backend::uring_writer::UringWriter;
+use crate::backend::{FlushBackend, FlushError, Flusher, OnComplete};
 
 /// Flushes the files of many logs. Flushes of different logs run side by side.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ impl FlushService {
         }
     }
 
-    pub(crate) fn backend(&self) -> &'static str {
+    pub(crate) fn flush_backend(&self) -> &'static str {
         match self {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             FlushService::Uring(_) => "io_uring",
@@ -258,9 +258,9 @@ impl Flusher for DiskFlusher {
         service.completion_fd()
     }
 
-    fn backend(&self) -> &'static str {
+    fn flush_backend(&self) -> &'static str {
         self.service
             .as_ref()
-            .map_or("none", |service| service.backend())
+            .map_or("none", |service| service.flush_backend())
     }
 }
