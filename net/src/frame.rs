@@ -217,6 +217,8 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -274,23 +276,23 @@ mod tests {
             Ok(Decoded::Partial { need: 1016 })
         );
         let huge = [0, 0, 0, 0, 255, 255, 255, 255];
-        assert!(matches!(
+        assert_matches!(
             decode(&huge, LIMIT),
             Err(FrameError::TooLarge {
                 bytes: 4_294_967_303,
                 ..
             })
-        ));
+        );
     }
 
     #[test]
     fn a_damaged_head_is_detected_before_the_body_arrives() {
         let mut bytes = encode(1, 0, b"head", &[0; 1000], false);
         bytes[17] ^= 1;
-        assert!(matches!(
+        assert_matches!(
             decode(&bytes[..20], LIMIT),
             Err(FrameError::Checksum { .. })
-        ));
+        );
     }
 
     #[test]

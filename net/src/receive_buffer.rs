@@ -159,6 +159,8 @@ impl ReceiveBuffer {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::frame::{Label, header};
 
@@ -262,7 +264,7 @@ mod tests {
         let spare = buffer.spare();
         spare[..16].copy_from_slice(&long[..16]);
         buffer.received(16);
-        assert!(matches!(buffer.peek(), Err(FrameError::TooLarge { .. })));
+        assert_matches!(buffer.peek(), Err(FrameError::TooLarge { .. }));
         assert_eq!(buffer.capacity(), 256);
     }
 }

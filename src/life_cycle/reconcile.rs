@@ -386,6 +386,8 @@ fn reserve_of(members: &[Member]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use storage::Incarnation;
 
     use super::*;
@@ -554,7 +556,7 @@ mod tests {
             empty(3, "1 2 3"),
         ];
         assert_eq!(step(&current, &statuses, 3), Step::CatchUp);
-        assert!(matches!(step(&current, &statuses, 0), Step::Change(..)));
+        assert_matches!(step(&current, &statuses, 0), Step::Change(..));
     }
 
     #[test]
@@ -673,10 +675,7 @@ mod tests {
         let is_named = |one: &Member| {
             one.incarnation == Incarnation(30) && one.learner && !one.is_returning_voter()
         };
-        assert!(
-            matches!(&named, Step::Change(next, _) if is_named(&next[2])),
-            "{named:?}"
-        );
+        assert_matches!(&named, Step::Change(next, _) if is_named(&next[2]));
         assert_eq!(steps("1 2", &nodes), [""; 0]);
     }
 

@@ -4,6 +4,7 @@
 //! Its answers contain the number of commands so far, so a second application would answer
 //! differently.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::time::Duration;
@@ -296,12 +297,12 @@ fn a_window_accepts_numbers_in_any_order_and_refuses_those_outside() {
     let session = group.open();
     for sequence in [4, 2, 3, 1] {
         let answer = group.send(session, sequence, 1, b"\x01");
-        assert!(matches!(Answer::decode(&answer), Answer::Applied(_)));
+        assert_matches!(Answer::decode(&answer), Answer::Applied(_));
     }
     let answer = group.send(session, 5, 1, b"\x01");
     assert_eq!(Answer::decode(&answer), Answer::TooFar);
     let answer = group.send(session, 5, 3, b"\x01");
-    assert!(matches!(Answer::decode(&answer), Answer::Applied(_)));
+    assert_matches!(Answer::decode(&answer), Answer::Applied(_));
     let answer = group.send(session, 2, 1, b"\x01");
     assert_eq!(Answer::decode(&answer), Answer::TooOld);
     assert_eq!(group.applied(), 5);
@@ -391,7 +392,7 @@ fn an_evicted_session_gets_expired_and_applies_nothing() {
         assert_eq!(Answer::decode(&answer), Answer::Expired);
     }
     let answer = group.send(a, 1, 1, b"\x01a");
-    assert!(matches!(Answer::decode(&answer), Answer::Applied(_)));
+    assert_matches!(Answer::decode(&answer), Answer::Applied(_));
     let close = group.commit(Request::Close { session: d }, b"");
     assert_eq!(Answer::decode(&close), Answer::Done);
     assert_eq!(group.applied(), 2);
@@ -423,7 +424,7 @@ fn idle_sessions_expire_by_the_leaders_timestamps() {
     let answer = group.send(b, 1, 1, b"\x01b");
     assert_eq!(Answer::decode(&answer), Answer::Expired);
     let answer = group.send(a, 1, 1, b"\x01a");
-    assert!(matches!(Answer::decode(&answer), Answer::Applied(_)));
+    assert_matches!(Answer::decode(&answer), Answer::Applied(_));
     // A command without a session is enough, too.
     group.time_us += 10_000_001;
     group.commit(Request::Plain, b"\x01");
@@ -515,7 +516,7 @@ fn long_answers_are_evicted_oldest_first_and_their_commands_stay_applied() {
     let answer = group.send(session, 1, 1, &[80]);
     assert_eq!(Answer::decode(&answer), Answer::NotKept);
     let answer = group.send(session, 4, 1, &[250]);
-    assert!(matches!(Answer::decode(&answer), Answer::Applied(_)));
+    assert_matches!(Answer::decode(&answer), Answer::Applied(_));
     let answer = group.send(session, 4, 1, &[250]);
     assert_eq!(
         Answer::decode(&answer),
@@ -1005,9 +1006,9 @@ fn the_largest_sequence_numbers_do_not_overflow() {
     let mut group = Group::new(SMALL.with_window(MAX_WINDOW));
     let session = group.open();
     let answer = group.send(session, u64::MAX - 3, u64::MAX - 3, b"\x01");
-    assert!(matches!(Answer::decode(&answer), Answer::Applied(_)));
+    assert_matches!(Answer::decode(&answer), Answer::Applied(_));
     let last = group.send(session, u64::MAX, u64::MAX - 3, b"\x01");
-    assert!(matches!(Answer::decode(&last), Answer::Applied(_)));
+    assert_matches!(Answer::decode(&last), Answer::Applied(_));
     assert_eq!(group.send(session, u64::MAX, u64::MAX, b"\x01"), last);
     let bytes = snapshot(&mut group.machine);
     assert_eq!(snapshot(&mut restored(&bytes)), bytes);

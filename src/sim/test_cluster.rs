@@ -609,6 +609,7 @@ fn sound<T>(result: Result<T, Violation>) -> T {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io;
 
     use ringraft_session::Position;
@@ -1112,10 +1113,7 @@ mod tests {
         let cluster = TestCluster::new(1, 1, Sum::default);
         let node = cluster.node(NodeId(1));
         let refused = node.propose(b"a").expect("it takes commands").wait();
-        assert!(
-            matches!(refused, Err(ProposeError::WouldDeadlock)),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(ProposeError::WouldDeadlock));
     }
 
     #[test]

@@ -432,6 +432,8 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn header(index: u64) -> Header {
@@ -552,7 +554,7 @@ mod tests {
         batch[second] ^= 1;
         let walk: Vec<_> = Records::new(&batch).collect();
         assert_eq!(walk.len(), 2);
-        assert!(matches!(walk[1], Err(RecordError::Checksum { .. })));
+        assert_matches!(walk[1], Err(RecordError::Checksum { .. }));
         assert_eq!(super::walk(&batch).count(), 3);
     }
 }

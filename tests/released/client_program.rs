@@ -3,6 +3,7 @@
 //! Its arguments are the file of a shared key and the addresses of three nodes, which run the state
 //! machine of `library/memos.rs`. It prints a line to ask `library/client.rs` for a fault.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -19,10 +20,7 @@ fn main() -> Outcome<()> {
     let without_key = Client::new(addresses, &Options::new())?
         .propose(b"no key")?
         .wait();
-    assert!(
-        matches!(without_key, Err(Error::Refused(_))),
-        "{without_key:?}"
-    );
+    assert_matches!(without_key, Err(Error::Refused(_)));
 
     let options = Options::new().guard(Guard::shared_key(key)?);
     let client = Client::new(addresses, &options)?;
@@ -30,10 +28,7 @@ fn main() -> Outcome<()> {
     assert_eq!(first.bytes, 6_u64.to_le_bytes());
     let session = client.session().ok_or("no session")?;
     let too_large = client.propose(&[0; 5_000])?.wait();
-    assert!(
-        matches!(too_large, Err(Error::TooLarge { .. })),
-        "{too_large:?}"
-    );
+    assert_matches!(too_large, Err(Error::TooLarge { .. }));
     for address in addresses {
         read_in_each_way(&Client::new([address], &options)?, first.index)?;
     }
@@ -125,10 +120,7 @@ fn use_many_groups(addresses: &[String], options: &Options) -> Outcome<()> {
         closing.wait()?;
     }
     let unknown = cluster.group(7).propose(b"time")?.wait();
-    assert!(
-        matches!(unknown, Err(Error::UnknownGroup { .. })),
-        "{unknown:?}"
-    );
+    assert_matches!(unknown, Err(Error::UnknownGroup { .. }));
     Ok(())
 }
 

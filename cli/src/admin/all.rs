@@ -229,6 +229,7 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
@@ -270,6 +271,6 @@ mod tests {
         });
         assert_eq!(begun.into_inner(), 3);
         let unknown = AdminError::Unknown("group 1: why".into());
-        assert!(matches!(outcome, Err(Failure::Admin(error)) if error == unknown));
+        assert_matches!(outcome, Err(Failure::Admin(error)) if error == unknown);
     }
 }

@@ -6,6 +6,7 @@
 //! drained host return, or kill a backup and work on its restored copy. `SEEDS=1..20` chooses more
 //! runs.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Stdio};
 use std::sync::atomic::Ordering::SeqCst;
@@ -248,8 +249,9 @@ impl Run {
     fn assert_refused(&self, line: &str) {
         let before = self.state();
         let done = self.fleet.command(line).output().expect("it runs");
-        assert!(
-            matches!(done.status.code(), Some(1 | 2 | 4)),
+        assert_matches!(
+            done.status.code(),
+            Some(1 | 2 | 4),
             "{line}: {}",
             text(&done)
         );
@@ -379,7 +381,7 @@ impl Run {
             .map(|it| it.wait_with_output().expect("it ends"));
         let failures = outputs.filter(|done| {
             println!("{}{}", text(done), done.status);
-            assert!(matches!(done.status.code(), Some(0..=4)), "it has crashed");
+            assert_matches!(done.status.code(), Some(0..=4), "it has crashed");
             !done.status.success()
         });
         let has_succeeded = failures.count() == 0;

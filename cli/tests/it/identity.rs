@@ -1,5 +1,6 @@
 //! Tests of the names in a command: clusters with one name, machines with one id, and typos.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use ringraft::admin::Hosts;
@@ -189,10 +190,7 @@ fn a_deleted_group_stays_deleted_when_a_host_returns_with_it() {
     );
     let (host, program) = &fleet.running[&3];
     let alone = host.group(2, vec![Member::voter(NodeId(3), fleet.addr(3))]);
-    assert!(matches!(
-        program.open(2, alone),
-        Err(StartError::GroupDeleted { .. })
-    ));
+    assert_matches!(program.open(2, alone), Err(StartError::GroupDeleted { .. }));
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Tests of the tool on a host that has lost its power: only the journal has the records 2 and 3 of
 //! group 7.
 
+use std::assert_matches;
+
 use super::*;
 
 fn after_power_failure() -> tempfile::TempDir {
@@ -112,10 +114,7 @@ fn a_copy_with_a_link_to_a_running_group_leaves_it_alone() {
         assert!(text(&done).contains("stop it"), "{}", text(&done));
     }
     let started = storage::journal::replay(&Disk::new(copy.path()));
-    assert!(
-        matches!(started, Err(StorageError::Locked { .. })),
-        "{started:?}"
-    );
+    assert_matches!(started, Err(StorageError::Locked { .. }));
     assert!(files_in(&group) == before, "the running group has changed");
     drop(running);
     open().expect("the lock is free again");

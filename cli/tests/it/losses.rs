@@ -1,6 +1,7 @@
 //! Tests of the commands around lost hosts: the check before a stop, partial backups, and the reset
 //! of groups without a majority.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use ringraft::Pending;
@@ -203,7 +204,7 @@ fn store(fleet: &Fleet, roster: Roster) {
     let mut hosts = Hosts::new(&[fleet.addr(1)], Guard::default(), DEADLINE);
     hosts.survey(false).expect("a survey");
     let answer = hosts.ask(1, 0, Command::MergeRoster { roster });
-    assert!(matches!(answer, Ok(Answer::Done { .. })), "{answer:?}");
+    assert_matches!(answer, Ok(Answer::Done { .. }));
 }
 
 #[test]

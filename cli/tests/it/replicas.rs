@@ -1,5 +1,6 @@
 //! Tests of `admin rebalance-replicas`.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -269,10 +270,7 @@ fn a_host_deletes_no_replica_that_is_a_member_or_of_another_history() {
         let founding = format!("{founding:x}");
         let request = Request::new(Command::RemoveReplica { founding, members }).of_group(1);
         let answer = client.ask(&request).expect("it answers");
-        assert!(
-            matches!(&answer, Answer::Refused { why } if why.contains(words)),
-            "{answer:?}"
-        );
+        assert_matches!(&answer, Answer::Refused { why } if why.contains(words));
     }
     assert!(fleet.increment(1));
 }

@@ -1,6 +1,7 @@
 //! Tests of the poll's wake-ups, and that dead, silent and stuck peers are detected and do not
 //! affect the others.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
@@ -50,12 +51,12 @@ fn a_peer_that_never_reads_is_disconnected_and_the_others_are_unaffected() {
             .small(2, 1)
             .expect("node 2 is not touched by it");
     }
-    assert!(matches!(
+    assert_matches!(
         world.node(1).downs(3)[..],
         [Reason::Stalled {
             queued_bytes: 8_000_000..
         }]
-    ));
+    );
     world.until("node 2 has all its frames", |w| {
         w.node(2).kinds_from(1).len() as u64
             == w.node(1).net.stats(NodeId(2)).expect("a peer").frames_out
@@ -136,14 +137,12 @@ fn a_dead_peer_is_dialed_with_backoff_and_the_others_are_unaffected() {
     world.node(1).net.set_peers(&list);
     world.pass(Duration::from_secs(10));
     let stats = world.node(1).net.stats(NodeId(3)).expect("a peer");
-    assert!(
-        matches!(
-            stats.last_reason,
-            Some(Reason::Io {
-                operation: "connect",
-                ..
-            })
-        ),
+    assert_matches!(
+        stats.last_reason,
+        Some(Reason::Io {
+            operation: "connect",
+            ..
+        }),
         "{stats:?}"
     );
     // Pauses of 5 to 10 ms, doubling to 250 to 500 ms: between 20 and 50 attempts in ten seconds.

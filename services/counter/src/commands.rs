@@ -438,6 +438,8 @@ pub fn write_reply(bytes: &[u8], out: &mut Vec<u8>, resp3: bool) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -464,15 +466,12 @@ mod tests {
         assert_eq!(command, add);
         let bytes = encode("7 12 10 MGET a b").expect("a valid command");
         let read = Request::decode(&bytes).map(|(request, _)| request);
-        assert!(
-            matches!(
-                read,
-                Some(Request::Numbered {
-                    acked_below: Some(10),
-                    ..
-                })
-            ),
-            "{read:?}"
+        assert_matches!(
+            read,
+            Some(Request::Numbered {
+                acked_below: Some(10),
+                ..
+            })
         );
         for (text, expected) in [
             ("open 5", "usage: SESSION"),

@@ -1,5 +1,7 @@
 //! Tests of the controller alone. Each test sets the facts, and plays the consensus stage.
 
+use std::assert_matches;
+
 use ringbuf::Waker;
 use storage::{HistoryId, Incarnation};
 
@@ -206,7 +208,7 @@ fn only_a_leader_acts_and_a_voter_record_goes_before_the_list() {
     node.life_cycle.on(Event::RoleChanged);
     assert!(node.write_voter_records().is_empty());
     node.commit();
-    assert!(matches!(node.review(), Some(Action::ChangeMembers { .. })));
+    assert_matches!(node.review(), Some(Action::ChangeMembers { .. }));
 }
 
 #[test]

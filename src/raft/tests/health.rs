@@ -1,5 +1,6 @@
 //! Health, in a group whose disks, links and state machines take time.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster::{Cluster, Envelope, config};
@@ -480,7 +481,7 @@ fn a_priority_counts_beside_voters_without_one() {
     let mut group = Group::new(&[(3, 0)]);
     group.cluster.transfer(1, Some(3)).expect("it leads");
     group.run(3);
-    assert!(matches!(group.leadership(), Some((1 | 2, 3))));
+    assert_matches!(group.leadership(), Some((1 | 2, 3)));
 }
 
 #[test]

@@ -346,6 +346,8 @@ fn fingerprint(op: usize) -> u128 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::Verdict::Linearizable;
     use super::*;
     use crate::sim::linear::dice::Dice;
@@ -482,8 +484,9 @@ mod tests {
         assert_eq!(check(&history, 50_000), Linearizable);
         let at = history.len() / 2;
         history[at] = read(history[at].call, history[at].call + 1, -1);
-        assert!(
-            matches!(check(&history, 5_000_000), Verdict::Violation { .. }),
+        assert_matches!(
+            check(&history, 5_000_000),
+            Verdict::Violation { .. },
             "a value that no operation wrote, in the middle"
         );
     }

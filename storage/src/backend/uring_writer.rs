@@ -74,6 +74,7 @@ fn outcome_of(result: io::Result<()>) -> WriteOutcome {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::mpsc;
 
     use super::*;
@@ -85,13 +86,13 @@ mod tests {
     fn only_an_error_of_the_disk_or_the_ring_is_final() {
         let of = |errno: Errno| outcome_of(Err(errno.into()));
         for errno in [Errno::AGAIN, Errno::INTR, Errno::CANCELED, Errno::FAULT] {
-            assert!(matches!(of(errno), WriteOutcome::Incomplete), "{errno}");
+            assert_matches!(of(errno), WriteOutcome::Incomplete, "{errno}");
         }
         for errno in [Errno::IO, Errno::NOSPC, Errno::ROFS] {
-            assert!(matches!(of(errno), WriteOutcome::Failed(_)), "{errno}");
+            assert_matches!(of(errno), WriteOutcome::Failed(_), "{errno}");
         }
         let of_ring = io::Error::new(io::ErrorKind::WouldBlock, io::Error::from(Errno::AGAIN));
-        assert!(matches!(outcome_of(Err(of_ring)), WriteOutcome::Failed(_)));
+        assert_matches!(outcome_of(Err(of_ring)), WriteOutcome::Failed(_));
     }
 
     /// Writes 5,000 sevens to a file of zeros, and returns the outcome and the file. Skips the test
@@ -123,7 +124,7 @@ mod tests {
         let Some((outcome, file)) = write_at(4096) else {
             return;
         };
-        assert!(matches!(outcome, WriteOutcome::Durable), "{outcome:?}");
+        assert_matches!(outcome, WriteOutcome::Durable);
         let mut found = [1; 8192];
         file.read_at(4096, &mut found).expect("read");
         assert!(found[..5000] == [7; 5000] && found[5000..] == [0; 3192]);
@@ -138,6 +139,6 @@ mod tests {
         if rustix::io::pwrite(direct, &[7], 1) != Err(Errno::INVAL) {
             return skip("the temporary directory takes direct writes at any offset");
         }
-        assert!(matches!(outcome, WriteOutcome::Unsupported), "{outcome:?}");
+        assert_matches!(outcome, WriteOutcome::Unsupported);
     }
 }

@@ -90,6 +90,8 @@ impl<D: Dir> HoldsFile<D> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::simulated::memory::{Loss, Memory};
 
@@ -109,6 +111,6 @@ mod tests {
         flip(20).expect("damaged");
         assert_eq!(file.read().expect("one copy"), holds);
         flip(COPY_LEN + 20).expect("damaged");
-        assert!(matches!(file.read(), Err(StorageError::Corrupt { .. })));
+        assert_matches!(file.read(), Err(StorageError::Corrupt { .. }));
     }
 }

@@ -412,6 +412,8 @@ pub fn groups_in(path: &Path) -> io::Result<Vec<u32>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::simulated::memory::{Fault, Loss, Memory};
 
@@ -466,10 +468,7 @@ mod tests {
         std::fs::create_dir(directory.group_path(7)).expect("created");
         drop(directory);
         let refused = HostDirectory::open_to_bootstrap(disk(), &other);
-        assert!(
-            matches!(refused, Err(StorageError::Foreign { .. })),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(StorageError::Foreign { .. }));
     }
 
     #[test]
@@ -482,7 +481,7 @@ mod tests {
         }
         let in_use = lock(&Disk::new(directory.group_path(1))).expect("free");
         let refused = directory.delete_group(1).expect_err("in use");
-        assert!(matches!(refused, StorageError::Locked { .. }), "{refused}");
+        assert_matches!(refused, StorageError::Locked { .. }, "{refused}");
         assert_eq!(
             directory.generation(1).expect("read"),
             Generation::default()
@@ -517,7 +516,7 @@ mod tests {
             memory.damage(HOST_NAME, flip).expect("damaged");
         }
         let error = host().claim(&memory, &[7], true).expect_err("damaged");
-        assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+        assert_matches!(error, StorageError::Corrupt { .. }, "{error}");
     }
 
     #[test]
@@ -534,7 +533,7 @@ mod tests {
         assert_eq!(held.groups().expect("listed"), [2, 11]);
         assert_eq!(held.group_path(2), path.join("group-2"));
         let error = open(&host()).expect_err("in use");
-        assert!(matches!(error, StorageError::Locked { .. }), "{error}");
+        assert_matches!(error, StorageError::Locked { .. }, "{error}");
         drop(held);
 
         let unnamed = HostIdentity {

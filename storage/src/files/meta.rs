@@ -318,6 +318,8 @@ pub(crate) fn read_slots<F: File>(file: &F) -> Result<[Option<Slot>; 2], Storage
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::backend::Dir;
     use crate::simulated::memory::{Loss, Memory, MemoryFile};
@@ -426,9 +428,9 @@ mod tests {
     fn the_meta_file_of_another_directory_is_refused() {
         let (memory, _) = new_file();
         let file = memory.open(META_NAME).expect("it is there");
-        assert!(matches!(
+        assert_matches!(
             Meta::open(file, Incarnation(43)),
             Err(StorageError::Foreign { .. })
-        ));
+        );
     }
 }

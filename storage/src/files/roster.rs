@@ -63,6 +63,8 @@ pub(crate) fn write<D: Dir>(dir: &D, cluster_id: u64, content: &[u8]) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::simulated::memory::{Loss, Memory};
 
@@ -78,9 +80,9 @@ mod tests {
 
         let later = |bytes: &mut [u8]| small_file::write_header(bytes, MAGIC, VERSION + 1);
         dir.damage(ROSTER_NAME, later).expect("changed");
-        assert!(matches!(read(&dir, 7), Err(StorageError::Version { .. })));
+        assert_matches!(read(&dir, 7), Err(StorageError::Version { .. }));
         let flip = |bytes: &mut [u8]| bytes[HEAD] ^= 1;
         dir.damage(ROSTER_NAME, flip).expect("damaged");
-        assert!(matches!(read(&dir, 7), Err(StorageError::Corrupt { .. })));
+        assert_matches!(read(&dir, 7), Err(StorageError::Corrupt { .. }));
     }
 }

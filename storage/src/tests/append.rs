@@ -1,5 +1,6 @@
 //! Tests of appending, flushing and reading.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -285,10 +286,10 @@ fn after_an_idle_sync_the_marker_says_that_everything_is_durable() {
     let left = memory.power_cut(Loss::All);
     left.damage("log/0000000000000001.seg", |bytes| bytes[at] ^= 1)
         .expect("damaged");
-    assert!(matches!(
+    assert_matches!(
         try_open(&left),
         Err(StorageError::Corrupt { index: Some(5), .. })
-    ));
+    );
 }
 
 #[test]
@@ -317,10 +318,10 @@ fn an_idle_sync_does_not_wait_for_the_disk() {
     let left = memory.power_cut(Loss::All);
     left.damage("log/0000000000000001.seg", |bytes| bytes[at] ^= 1)
         .expect("damaged");
-    assert!(matches!(
+    assert_matches!(
         try_open(&left),
         Err(StorageError::Corrupt { index: Some(6), .. })
-    ));
+    );
 }
 
 #[test]
@@ -334,10 +335,7 @@ fn a_record_of_the_maximum_length_fits() {
     assert_eq!(log.segments.len(), 3);
     options.max_record_bytes += 8;
     let refused = Log::open(Memory::new(1), options, CLUSTER, GROUP, NODE).err();
-    assert!(
-        matches!(refused, Some(StorageError::Config(_))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Some(StorageError::Config(_)));
 }
 
 /// A leader with higher limits has made it.

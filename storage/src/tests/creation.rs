@@ -1,6 +1,8 @@
 //! Tests of an empty directory that gives up bootstrapping or bootstraps anew, of the last start's
 //! member list, and of a loss found at run time.
 
+use std::assert_matches;
+
 use super::*;
 use crate::files::data_loss::{self, LOSS_FILE_NAME};
 use crate::files::exclusion::Mismatch;
@@ -158,7 +160,7 @@ fn a_log_that_has_changed_its_cluster_keeps_its_records_and_snapshots() {
     assert_eq!(found.snapshot.map(|(id, _)| id.index), Some(3));
     drop(log);
     let error = try_open(&memory).expect_err("it has left that cluster");
-    assert!(matches!(error, StorageError::Foreign { .. }), "{error}");
+    assert_matches!(error, StorageError::Foreign { .. }, "{error}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests that inspection changes nothing, predicts the next start, and copes with any damage.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::SystemTime;
@@ -82,14 +83,14 @@ fn an_intact_directory_has_no_damage() {
         (last, last)
     );
     assert_eq!(seen.segments[0].term_runs, [(1, 1)]);
-    assert!(matches!(
+    assert_matches!(
         seen.alone,
         Outcome::Opens {
             first: 1,
             lost: None,
             ..
         }
-    ));
+    );
     assert_eq!(
         dumped(&memory, 1, u64::MAX),
         (1..=last).map(Some).collect::<Vec<_>>()
@@ -140,14 +141,14 @@ fn a_torn_tail_is_not_damage() {
     flip(&left, &segment_name(1), at + 60);
     let seen = inspect_in(&ReadOnly::of(left.clone())).expect("read");
     assert_eq!(seen.damage(), Vec::<String>::new());
-    assert!(matches!(
+    assert_matches!(
         seen.alone,
         Outcome::Opens {
             last: 8,
             lost: None,
             ..
         }
-    ));
+    );
 }
 
 #[test]
@@ -170,12 +171,9 @@ fn a_directory_in_loss_recovery_is_reported() {
 #[test]
 fn a_missing_directory_is_an_error_and_an_empty_one_is_not() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    assert!(matches!(
-        inspect(dir.path()).expect("read").alone,
-        Outcome::Empty
-    ));
+    assert_matches!(inspect(dir.path()).expect("read").alone, Outcome::Empty);
     let error = inspect(&dir.path().join("nowhere")).expect_err("it is not there");
-    assert!(matches!(error, StorageError::Io { .. }), "{error}");
+    assert_matches!(error, StorageError::Io { .. }, "{error}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the migration of a directory that c85b340 wrote: node 1 of the case `three` in
 //! `tests/released`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -93,7 +94,7 @@ fn last<'a>(files: &'a mut Files, ending: &str) -> &'a mut Vec<u8> {
 fn log_snapshots_vote_and_peers_are_kept() {
     let old = golden();
     let refused = open_group(&on_disk(&old)).map(drop);
-    assert!(matches!(refused, Err(StorageError::NeedsMigration { .. })));
+    assert_matches!(refused, Err(StorageError::NeedsMigration { .. }));
     let (log, found) = migrated(&old);
     assert_eq!((found.last_index, found.data_loss), (304, None));
     assert_eq!(found.initial_membership, Some(initial_members()));

@@ -1,6 +1,8 @@
 //! Tests that a damaged record of an open log is repaired in place, or left as it is. Nothing gets
 //! worse.
 
+use std::assert_matches;
+
 use super::rot::{flip, offset_of, open_with, synced_log};
 use super::*;
 use crate::Disk;
@@ -218,7 +220,7 @@ fn records_that_do_not_belong_there_are_refused() {
         until_damage(&mut scrub).expect("it is found");
         let mut repair = scrub.start_repair(last).expect("it can be repaired");
         let refused = repair.write(&records).expect_err("it is none");
-        assert!(matches!(refused, RepairError::WrongRecords(_)), "{refused}");
+        assert_matches!(refused, RepairError::WrongRecords(_), "{refused}");
         // The right records are still accepted.
         assert_eq!(repair.next_fetch().map(|want| want.first), Some(5));
         scrub.recheck(1);
@@ -256,7 +258,7 @@ fn a_purged_segment_keeps_its_spare_header() {
     until_damage(&mut scrub).expect("it is found");
     let mut repair = scrub.start_repair(log.last()).expect("it can be repaired");
     log.purge_before(log.segments[1].view.base).expect("purged");
-    assert!(matches!(repair.write(&[]), Err(RepairError::Purged)));
+    assert_matches!(repair.write(&[]), Err(RepairError::Purged));
     let first = log.first();
     let (left, found) = open_with(&memory.power_cut(Loss::All), true).expect("it opens");
     assert_eq!((left.first(), found.data_loss), (first, None));
@@ -273,7 +275,7 @@ fn a_replaced_log_is_not_repaired() {
     take(&log.snapshots(), index, term, 10).expect("taken");
     log.reset_to(index, term).expect("replaced");
     let refused = repair_place(&mut repair, &peer.record_source()).expect_err("it is gone");
-    assert!(matches!(refused, RepairError::Purged), "{refused}");
+    assert_matches!(refused, RepairError::Purged, "{refused}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests of recovery: one for each rule at the head of `recovery/open.rs`.
 
+use std::assert_matches;
+
 use super::*;
 use crate::Disk;
 use crate::decision::{Action, Found};
@@ -414,15 +416,13 @@ fn an_unknown_format_version_is_refused() {
         })
         .expect("replaced");
         let error = try_open(&left).map(|_| ()).expect_err("refused");
-        assert!(
-            matches!(
-                error,
-                StorageError::Version {
-                    found: 9,
-                    supported: 1,
-                    ..
-                }
-            ),
+        assert_matches!(
+            error,
+            StorageError::Version {
+                found: 9,
+                supported: 1,
+                ..
+            },
             "{error}"
         );
     }
@@ -440,15 +440,13 @@ fn a_record_of_an_unknown_version_is_refused() {
     })
     .expect("replaced");
     let error = try_open(&left).map(|_| ()).expect_err("refused");
-    assert!(
-        matches!(
-            error,
-            StorageError::Version {
-                found: 3,
-                supported: 2,
-                ..
-            }
-        ),
+    assert_matches!(
+        error,
+        StorageError::Version {
+            found: 3,
+            supported: 2,
+            ..
+        },
         "{error}"
     );
 }
@@ -626,10 +624,10 @@ fn old_records_in_a_reused_segment_do_not_return() {
     })
     .expect("replaced");
     let (reopened, found) = try_open(&torn).expect("it opens");
-    assert!(matches!(
+    assert_matches!(
         decisions(&found).pop(),
         Some((Found::Torn { .. }, Action::Cut))
-    ));
+    );
     assert_eq!(reopened.contents(), log.contents());
 }
 

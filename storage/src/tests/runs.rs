@@ -1,6 +1,7 @@
 //! Tests of records that hold a run of commands: every reader of the log works at any index inside
 //! one.
 
+use std::assert_matches;
 use std::ops::ControlFlow;
 
 use super::record_repair::repair_all;
@@ -154,10 +155,10 @@ fn a_run_whose_count_or_lengths_do_not_fit_is_damage() {
                 bytes[RECORDS_AT as usize..][..bad.len()].copy_from_slice(&bad)
             })
             .unwrap();
-        assert!(matches!(
+        assert_matches!(
             try_open(&memory),
             Err(StorageError::Corrupt { index: Some(1), .. })
-        ));
+        );
         let (log, found) = open_with(&memory, true).expect("it heals");
         assert_eq!((log.last(), found.data_loss.unwrap().upto), (0, 40));
     }
@@ -169,10 +170,10 @@ fn a_command_of_a_damaged_run_gets_no_valid_checksum() {
     let log = mixed(&memory);
     flip(&memory, &segment_name(1), RECORDS_AT + 70);
     let slice = log.reader().slice(1, 1, u64::MAX).unwrap();
-    assert!(matches!(
+    assert_matches!(
         record::decode(slice.as_ref()),
         Err(RecordError::Checksum { .. })
-    ));
+    );
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests of skipping a command by order of an operator, with the power cut at every step.
 
+use std::assert_matches;
+
 use super::*;
 use crate::identifiers::Incarnation;
 use crate::inspect::{NotSkippable, ReadOnly, Skippable, inspect_in, skippable};
@@ -97,7 +99,7 @@ fn the_number_of_the_group_tells_which_commands_are_skipped() {
         for index in indexes {
             order(&memory, *index).order(&memory).expect("written");
             drop(open(&memory));
-            assert!(matches!(found(&memory, *index), Ok(Skippable::Skipped)));
+            assert_matches!(found(&memory, *index), Ok(Skippable::Skipped));
         }
         open(&memory).known_peers().history()
     };
@@ -122,18 +124,12 @@ fn only_a_command_that_this_node_has_not_applied_can_be_skipped() {
     log.append(&batch, 41, 41).expect("appended");
     log.flush();
     log.close().expect("closed");
-    assert!(matches!(
-        found(&memory, 41),
-        Err(NotSkippable::NoCommand { kind: 2 })
-    ));
+    assert_matches!(found(&memory, 41), Err(NotSkippable::NoCommand { kind: 2 }));
     let mut log = open(&memory);
     log.snapshot_durable().expect("taken");
     log.close().expect("closed");
     for index in [7, 40] {
         let error = found(&memory, index).expect_err("it is in the snapshot");
-        assert!(
-            matches!(error, NotSkippable::Applied { snapshot: 41 }),
-            "{error}"
-        );
+        assert_matches!(error, NotSkippable::Applied { snapshot: 41 }, "{error}");
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of snapshot files: a finished one is complete, whatever fails, and a damaged one is found
 //! and reported.
 
+use std::assert_matches;
+
 use super::*;
 use crate::Disk;
 use crate::Snapshots;
@@ -505,7 +507,7 @@ fn bytes_of_another_snapshot_are_refused() {
         // If the last chunk should be longer, the receiver still waits for it.
         if other.bytes <= id.bytes {
             let error = incoming.write(0, &bytes[..len]).expect_err("another");
-            assert!(matches!(error, StorageError::Snapshot { .. }), "{error}");
+            assert_matches!(error, StorageError::Snapshot { .. }, "{error}");
         }
         let error = incoming.finish().expect_err("not whole").to_string();
         assert!(error.contains("bytes are received"), "{error}");
@@ -519,14 +521,12 @@ fn bytes_of_another_snapshot_are_refused() {
     let (log, _) = Log::open(stranger, small(), CLUSTER + 1, GROUP, NODE).expect("opened");
     let mut incoming = log.snapshots().receive(id).expect("begun");
     let error = incoming.write(0, &bytes).expect_err("a stranger");
-    assert!(
-        matches!(
-            error,
-            StorageError::Foreign {
-                kind: "cluster",
-                ..
-            }
-        ),
+    assert_matches!(
+        error,
+        StorageError::Foreign {
+            kind: "cluster",
+            ..
+        },
         "{error}"
     );
 }
@@ -801,7 +801,7 @@ fn the_directory_stays_locked_while_a_snapshot_is_taken() {
     log.close().expect("closed");
     drop(snapshots);
     let error = try_open(&disk).map(|_| ()).expect_err("locked");
-    assert!(matches!(error, StorageError::Locked { .. }), "{error}");
+    assert_matches!(error, StorageError::Locked { .. }, "{error}");
     drop(file);
     assert_eq!(open(&disk).snapshots().newest(), None);
 }
@@ -983,7 +983,7 @@ fn snapshots_removed_by_hand_do_not_count() {
     // The file that would be pruned next is gone already.
     assert_eq!(snapshots.prune(&mut Reclaim::default()).expect("pruned"), 2);
     let error = snapshots.verify(ids[2]).expect_err("it is gone");
-    assert!(matches!(error, StorageError::Snapshot { .. }), "{error}");
+    assert_matches!(error, StorageError::Snapshot { .. }, "{error}");
     assert_eq!(snapshots.reject(ids[2]).expect("set aside"), Some(ids[1]));
     assert_eq!(snapshots.list(), [ids[1]]);
     take(3);

@@ -1,5 +1,6 @@
 //! Administration clients of a host in this process.
 
+use std::assert_matches;
 use std::io;
 
 use ringraft::Host;
@@ -90,7 +91,7 @@ fn a_client_sees_the_groups_that_are_open_and_keeps_none_open() {
         }
     }
     let taken = client.ask(&snapshot.of_group(1)).expect("an answer");
-    assert!(matches!(taken, Answer::Refused { .. }), "{taken:?}"); // This machine has no snapshots.
+    assert_matches!(taken, Answer::Refused { .. }); // This machine has no snapshots.
 }
 
 #[test]
@@ -165,5 +166,5 @@ fn an_answer_may_take_longer_on_the_link_than_its_request_is_given() {
     let mut request = status();
     request.limit_ms = 0;
     let answer = client.expect("connected").ask(&request);
-    assert!(matches!(answer, Ok(Answer::Status(_))), "{answer:?}");
+    assert_matches!(answer, Ok(Answer::Status(_)));
 }

@@ -1,5 +1,6 @@
 //! Backups of running nodes, and new clusters that begin with them.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
@@ -312,7 +313,7 @@ fn an_export_fails_alone() {
     // The directory is free after the shutdown, although there is a handle.
     node.shutdown().expect("an orderly shutdown");
     let ended = node.export_snapshot(&mut Vec::new());
-    assert!(matches!(ended, Err(SnapshotError::Stopped)), "{ended:?}");
+    assert_matches!(ended, Err(SnapshotError::Stopped));
     let again = start(plan(&dir, "old", &[1]).remove(0));
     assert_eq!(memos(&again), "ab");
 }
@@ -370,7 +371,7 @@ fn an_administration_client_gets_a_backup_from_a_follower_one_at_a_time() {
         .join()
         .expect("no panic")
         .expect_err("its disk is full");
-    assert!(matches!(failed, AdminError::Unknown(_)), "{failed}");
+    assert_matches!(failed, AdminError::Unknown(_), "{failed}");
     until("the node has noticed", || {
         let next = hosts(DEADLINE).back_up(0, Some(node), &mut io::sink());
         next.is_ok()

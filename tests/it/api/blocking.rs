@@ -1,6 +1,7 @@
 //! Blocking user code: consensus continues and time limits are kept, wherever it blocks. User code
 //! cannot wait for its own node.
 
+use std::assert_matches;
 use std::sync::mpsc;
 
 use ringraft::error::{ProposeError, RequestError, SnapshotError};
@@ -355,8 +356,9 @@ fn time_limits_are_kept_while_user_code_blocks() {
                         assert_eq!(outcome, Err(ReadError::TimedOut), "{what}, {threads:?}");
                     }
                     let outcome = answer(snapshot.expect("it is taken"));
-                    assert!(
-                        matches!(outcome, Err(SnapshotError::TimedOut)),
+                    assert_matches!(
+                        outcome,
+                        Err(SnapshotError::TimedOut),
                         "{what}, {threads:?}: {outcome:?}"
                     );
                     drop(begun);

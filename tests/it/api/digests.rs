@@ -1,5 +1,6 @@
 //! Nodes compare the digests of their states.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicU64;
 
 use ringraft::CapturedState;
@@ -95,7 +96,7 @@ fn verified(places: &Places) -> ([Count; 3], [Node; 3]) {
 
 fn assert_diverges(node: &Node) {
     let fault = until_some("the node stops", || node.status().error);
-    assert!(matches!(fault, Fault::Diverged { .. }), "{fault}");
+    assert_matches!(fault, Fault::Diverged { .. }, "{fault}");
 }
 
 #[test]

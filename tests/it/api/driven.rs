@@ -1,5 +1,6 @@
 //! Hosts whose stages run on a thread of the embedder, in the embedder's own event loop.
 
+use std::assert_matches;
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
@@ -128,7 +129,7 @@ fn one_event_loop_drives_the_groups_of_three_hosts() {
     }
     // One group closes, and the other goes on.
     for node in &groups[0] {
-        assert!(matches!(node.shutdown(), Err(ShutdownError::WouldDeadlock)));
+        assert_matches!(node.shutdown(), Err(ShutdownError::WouldDeadlock));
     }
     assert_eq!(commit(&mut drivers, &groups[1][0]), 4);
     assert!(drivers.iter().all(Driver::is_running));
@@ -166,10 +167,7 @@ fn a_leader_that_shuts_down_waits_for_its_follower() {
     let last = leader.status().last;
     let pending = leader.propose(b"x").expect("there is room");
     drive_until(own_driver, || (leader.status().last > last).then_some(()));
-    assert!(matches!(
-        leader.shutdown(),
-        Err(ShutdownError::WouldDeadlock)
-    ));
+    assert_matches!(leader.shutdown(), Err(ShutdownError::WouldDeadlock));
     for _ in 0..3 {
         while own_driver[0].poll() {}
         own_driver[0].wait(Duration::from_millis(1));
@@ -222,10 +220,7 @@ fn another_thread_shuts_a_driven_host_down() {
 fn the_driving_thread_only_requests_a_shutdown() {
     let (alone, mut driver) = Alone::start();
     driver.poll();
-    assert!(matches!(
-        alone.host.shutdown(),
-        Err(ShutdownError::WouldDeadlock)
-    ));
+    assert_matches!(alone.host.shutdown(), Err(ShutdownError::WouldDeadlock));
     while driver.is_running() {
         driver.wait(DEADLINE);
         driver.poll();
@@ -261,30 +256,24 @@ fn no_call_blocks_the_driving_thread() {
     let mut feed = node
         .subscribe_at(Position::at(1))
         .expect("the log is complete");
-    assert!(matches!(feed.wait(DEADLINE), Ok(Some(_))));
+    assert_matches!(feed.wait(DEADLINE), Ok(Some(_)));
     while feed.try_next().expect("it is readable").is_some() {}
 
-    assert!(matches!(
-        feed.wait(DEADLINE),
-        Err(SubscribeError::WouldDeadlock)
-    ));
+    assert_matches!(feed.wait(DEADLINE), Err(SubscribeError::WouldDeadlock));
     let backup = node.export_snapshot(&mut Vec::new());
-    assert!(matches!(backup, Err(SnapshotError::WouldDeadlock)));
+    assert_matches!(backup, Err(SnapshotError::WouldDeadlock));
     let read = node.read(b"", Consistency::Stale).and_then(Pending::wait);
-    assert!(matches!(read, Err(ReadError::WouldDeadlock)));
+    assert_matches!(read, Err(ReadError::WouldDeadlock));
     let session = Session::open([node.clone()], DEADLINE);
-    assert!(matches!(
+    assert_matches!(
         session,
         Err(SessionError::Refused(ProposeError::WouldDeadlock))
-    ));
+    );
     let mut watch = node.watch();
     watch.wait(DEADLINE).expect("the present state");
-    assert!(matches!(
-        watch.wait(DEADLINE),
-        Err(WaitError::WouldDeadlock)
-    ));
+    assert_matches!(watch.wait(DEADLINE), Err(WaitError::WouldDeadlock));
     let written = node.propose(b"x").and_then(Pending::wait);
-    assert!(matches!(written, Err(ProposeError::WouldDeadlock)));
+    assert_matches!(written, Err(ProposeError::WouldDeadlock));
     let pending = node.propose(b"x").expect("there is room");
     let pending = pending
         .wait_timeout(Duration::MAX)

@@ -1,5 +1,6 @@
 //! `Node::events`: what has happened, in order, for slow subscribers too.
 
+use std::assert_matches;
 use std::sync::mpsc;
 
 use ringraft::error::{Fault, WaitError};
@@ -259,8 +260,9 @@ fn the_last_event_is_the_fault_that_stopped_the_node() {
         drop(node.propose(b"panic").expect("it is taken"));
         let mut events = all(events);
         let last = events.pop().expect("there are events");
-        assert!(
-            matches!(last.kind, EventKind::Fault(Fault::StateMachine(_))),
+        assert_matches!(
+            last.kind,
+            EventKind::Fault(Fault::StateMachine(_)),
             "{last}"
         );
         check_order(&events);

@@ -1,5 +1,6 @@
 //! The feed: positions, outputs, ends of sessions and named holds.
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -243,10 +244,10 @@ fn a_named_hold_survives_crashes_within_its_bound_until_it_is_released() {
     until("the bound is kept", || {
         node.status().first > position.index()
     });
-    assert!(matches!(
+    assert_matches!(
         after(&node, position),
         Err(SubscribeError::Compacted { .. })
-    ));
+    );
     let position = commit_and_position(&node, b"exported");
     node.hold_log("export", position, 1 << 20).expect("moved");
     node.abort();
@@ -275,15 +276,15 @@ fn a_named_hold_follows_its_subscriber_and_has_limits() {
         assert_eq!(node.holds()[0].from, from);
     }
     let hold = |name: &str| node.hold_log(name, end, 1);
-    assert!(matches!(
+    assert_matches!(
         [hold(""), hold(&"n".repeat(65))],
         [Err(HoldError::Name), Err(HoldError::Name)]
-    ));
+    );
     (0..50).for_each(|number| hold(&number.to_string()).expect("held"));
-    assert!(matches!(hold("50"), Err(HoldError::TooMany)));
+    assert_matches!(hold("50"), Err(HoldError::TooMany));
     assert!(!node.release_hold("50").expect("it runs"));
     node.abort();
-    assert!(matches!(node.release_hold("0"), Err(HoldError::Stopped)));
+    assert_matches!(node.release_hold("0"), Err(HoldError::Stopped));
 }
 
 #[test]

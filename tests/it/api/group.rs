@@ -1,5 +1,6 @@
 //! Commands and reads on one node and on three, without faults except a lost quorum.
 
+use std::assert_matches;
 use std::io;
 
 use ringraft::error::{ProposeError, ReadError};
@@ -189,12 +190,9 @@ fn without_a_quorum_only_stale_reads_are_answered() {
             .read(b"", Consistency::Linearizable)
             .expect("it is taken"),
     );
-    assert!(
-        matches!(
-            outcome,
-            Err(ReadError::NotLeader { leader: None } | ReadError::Unconfirmed)
-        ),
-        "{outcome:?}"
+    assert_matches!(
+        outcome,
+        Err(ReadError::NotLeader { leader: None } | ReadError::Unconfirmed)
     );
     until("it steps down", || {
         three.nodes[left].status().role != Role::Leader

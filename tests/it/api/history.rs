@@ -1,5 +1,6 @@
 //! A state on a disk of its own, and a snapshot, have to come from the history of the node's log.
 
+use std::assert_matches;
 use std::fs::File;
 
 use ringraft::error::Fault;
@@ -111,7 +112,7 @@ fn assert_refused(builder: impl Fn() -> Builder, machine: &OnDisk, says: &str) {
         let error = builder()
             .start(machine.clone())
             .expect_err("another history");
-        assert!(matches!(error, StartError::ForeignState { .. }), "{error}");
+        assert_matches!(error, StartError::ForeignState { .. }, "{error}");
         assert!(error.to_string().contains(says), "{error}");
     }
 }
@@ -161,7 +162,7 @@ fn a_directory_that_has_not_run_refuses_an_old_state() {
             .start(machines[2].clone())
             .expect("it cannot know yet");
         let fault = until_some("it stops", || node.status().error);
-        assert!(matches!(fault, Fault::ForeignState { .. }), "{fault}");
+        assert_matches!(fault, Fault::ForeignState { .. }, "{fault}");
         assert!(node.shutdown().is_err());
     }
 }
@@ -192,10 +193,7 @@ fn a_state_that_is_ahead_of_the_whole_group_stops_its_node() {
     machines[2].saved().index = 1000;
     let node = places.start(2, machines[2].clone());
     let fault = until_some("it stops, although nobody reads", || node.status().error);
-    assert!(
-        matches!(fault, Fault::ForeignState { applied: 1000 }),
-        "{fault}"
-    );
+    assert_matches!(fault, Fault::ForeignState { applied: 1000 }, "{fault}");
     assert_eq!(read(&nodes[0], Consistency::Linearizable), 2);
 }
 
@@ -226,7 +224,7 @@ fn a_state_ahead_of_the_log_answers_only_after_its_last_entry_was_compared() {
         assert!(read.is_err(), "{read:?}");
         node.status().error
     });
-    assert!(matches!(fault, Fault::ForeignState { .. }), "{fault}");
+    assert_matches!(fault, Fault::ForeignState { .. }, "{fault}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Many groups in one process: they share a host, and nothing that happens to one of them affects
 //! another.
 
+use std::assert_matches;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -349,10 +350,7 @@ fn a_host_with_stuck_groups_gives_up_and_ends_with_them() {
     }
     gate.until_apply_blocks();
     let error = host.shutdown().expect_err("apply does not return");
-    assert!(
-        matches!(error, ShutdownError::StillRunning { .. }),
-        "{error}"
-    );
+    assert_matches!(error, ShutdownError::StillRunning { .. }, "{error}");
     gate.open();
     until("a second call succeeds", || host.shutdown().is_ok());
     start().expect("directory and address are free");

@@ -1,5 +1,6 @@
 //! Groups that begin with existing data.
 
+use std::assert_matches;
 use std::fs::File;
 use std::io::ErrorKind::{InvalidInput, Unsupported, WriteZero};
 use std::path::PathBuf;
@@ -74,10 +75,7 @@ fn a_group_of_a_host_begins_with_a_state_on_disk_inside_sessions() {
     };
     let empty = || Tally::on(&Arc::default());
     let error = group().start(empty()).expect_err("without Sessions");
-    assert!(
-        matches!(error, StartError::StateMachineKind { .. }),
-        "{error}"
-    );
+    assert_matches!(error, StartError::StateMachineKind { .. }, "{error}");
     let node = group().start(in_sessions(empty())).expect("it starts");
     let mut session = Session::open([node], DEADLINE).expect("it opens");
     assert_eq!(session.propose(b"c").expect("applied"), 3_u64.to_le_bytes());

@@ -1,5 +1,6 @@
 //! The guide's recipes for decisions, reads and messages, while the leader changes.
 
+use std::assert_matches;
 use std::sync::mpsc;
 
 use ringraft::Term;
@@ -70,10 +71,7 @@ fn a_decision_is_refused_after_another_node_has_led() {
         assert_eq!(cluster.node(from).leader_term(), None);
         cluster.run_for(Duration::from_secs(1));
         let refused = cluster.block_on(node.propose_in_term(term, b"x").expect("taken"));
-        assert!(
-            matches!(refused, Err(ProposeError::NotLeader { .. })),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(ProposeError::NotLeader { .. }));
     }
     assert_eq!(node.leader_term(), Some(term + 2));
 }

@@ -1,6 +1,7 @@
 //! The life of a node: start, faults of the state machine, leadership, restart, shutdown, and an
 //! embedder's own loop.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
@@ -38,7 +39,7 @@ fn a_failing_state_machine_stops_its_node_and_answers_all_requests() {
             gate.open();
             let fault = until_some("the node says why it stopped", || node.status().error);
             let text = fault.to_string();
-            assert!(matches!(fault, Fault::StateMachine(_)), "{text}");
+            assert_matches!(fault, Fault::StateMachine(_), "{text}");
             assert!(
                 text.contains(says)
                     && text.contains("the command said so")
@@ -442,10 +443,7 @@ fn an_embedder_can_drive_a_node_from_its_own_loop() {
     from_afar.join().expect("it was committed");
 
     let asked = node.shutdown();
-    assert!(
-        matches!(asked, Err(ShutdownError::WouldDeadlock)),
-        "{asked:?}"
-    );
+    assert_matches!(asked, Err(ShutdownError::WouldDeadlock));
     until("it has left", || {
         turn(&mut driver);
         !driver.is_running()

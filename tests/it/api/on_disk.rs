@@ -1,6 +1,7 @@
 //! State machines that store their state themselves, by checkpoints; and snapshots that are slow or
 //! limited.
 
+use std::assert_matches;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -459,16 +460,10 @@ fn a_state_that_does_not_fit_its_log_is_refused_and_nothing_changes() {
     until("the log is compacted", || node.status().first > 1);
     node.shutdown().expect("it ends");
     let lost = start_single(&places, Tally::on(&Arc::default()));
-    assert!(
-        matches!(lost, Err(StartError::StateBehindLog { .. })),
-        "{lost:?}"
-    );
+    assert_matches!(lost, Err(StartError::StateBehindLog { .. }));
     disk.claims.store(u64::MAX, Relaxed);
     let ahead = start_single(&places, Tally::on(&disk));
-    assert!(
-        matches!(ahead, Err(StartError::StateAheadOfLog { .. })),
-        "{ahead:?}"
-    );
+    assert_matches!(ahead, Err(StartError::StateAheadOfLog { .. }));
     disk.claims.store(0, Relaxed);
     let node = start_single(&places, Tally::on(&disk)).expect("it starts");
     assert_eq!(read(&node, Consistency::Linearizable), 24);
@@ -570,10 +565,7 @@ fn a_follower_catches_up_by_one_snapshot_under_load() {
         .with_max_lag(1000)
         .read(b"", Consistency::Stale);
     let refused = cluster.block_on(refused.expect("it takes queries"));
-    assert!(
-        matches!(refused, Err(ReadError::InstallingSnapshot)),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(ReadError::InstallingSnapshot));
     let caught_up =
         (0..1000).position(|_| propose(&mut cluster) < cluster.node(follower).status().applied + 4);
     assert!(
@@ -595,10 +587,7 @@ fn a_read_on_a_node_that_lags_fails_at_once_if_asked_to() {
     until("they are committed", || node.status().committed == last);
     for how in [Consistency::Linearizable, Consistency::Stale] {
         let refused = node.with_max_lag(9).read(b"", how).and_then(answer);
-        assert!(
-            matches!(refused, Err(ReadError::Behind { entries: 10 })),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(ReadError::Behind { entries: 10 }));
     }
     gate.open();
     assert_eq!(read(&node.with_max_lag(10), Consistency::Linearizable), 11);

@@ -1,5 +1,7 @@
 //! A session within the process: its reads, decisions and keep-alives, without any header.
 
+use std::assert_matches;
+
 use ringraft::error::ProposeError;
 use ringraft::session::{SessionError, SessionLimits, Sessions, SharedSession};
 use ringraft::sim::TestCluster;
@@ -63,12 +65,9 @@ fn a_session_reads_on_another_node_and_gives_up_an_outdated_decision() {
         1
     );
     let refused = cluster.block_on(session.propose_in_term(term, b"x"));
-    assert!(
-        matches!(
-            refused,
-            Err(SessionError::Refused(ProposeError::NotLeader { .. }))
-        ),
-        "{refused:?}"
+    assert_matches!(
+        refused,
+        Err(SessionError::Refused(ProposeError::NotLeader { .. }))
     );
     assert_eq!(count(cluster.block_on(session.propose(b"\x05"))), 2);
     (1..=3).for_each(|id| cluster.kill(NodeId(id)));

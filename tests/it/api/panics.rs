@@ -1,6 +1,7 @@
 //! Panics on a node's threads: those in callbacks and wakers are contained, all others stop the
 //! node with a fault.
 
+use std::assert_matches;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -110,7 +111,7 @@ fn builder(dir: &Path, addr: String) -> Builder {
 fn check_end(node: &Node, stage: &str) {
     let fault = node.status().error.expect("it says why");
     let text = fault.to_string();
-    assert!(matches!(fault, Fault::Panic { .. }), "{text}");
+    assert_matches!(fault, Fault::Panic { .. }, "{text}");
     assert!(
         text.contains(stage) && text.contains("the subscriber's own trouble"),
         "{text}"

@@ -1,5 +1,6 @@
 //! Directories that take another id or generation.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -74,7 +75,7 @@ fn a_directory_with_entries_and_peers_keeps_its_id() {
     }
     for list in [&list[..], &list[1..]] {
         let refused = start(&one, 2, list).expect_err("it is node 1");
-        assert!(matches!(refused, StartError::Storage(_)), "{refused}");
+        assert_matches!(refused, StartError::Storage(_), "{refused}");
     }
 }
 

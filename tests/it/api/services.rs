@@ -1,5 +1,6 @@
 //! The name of a service and the version of its snapshots: who may read whose directory.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 
 use ringraft::CapturedState;
@@ -96,15 +97,13 @@ fn a_directory_is_read_by_its_service_and_no_earlier_version() {
     assert!(other.contains(says), "{other}");
     assert!(refused(dir.path(), unnamed).contains("a service without a name"));
     let early = start(dir.path(), Lengths::new("orders", 1)).expect_err("refused");
-    assert!(
-        matches!(
-            &early,
-            StartError::Storage(StorageError::Newer {
-                found: 2,
-                supported: 1,
-                ..
-            })
-        ),
+    assert_matches!(
+        &early,
+        StartError::Storage(StorageError::Newer {
+            found: 2,
+            supported: 1,
+            ..
+        }),
         "{early}"
     );
     assert!(

@@ -1,6 +1,7 @@
 //! Shutdown: the same result with every thread plan, from every thread and for every call;
 //! afterwards the node is gone.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -245,10 +246,7 @@ fn shutdown_on_a_thread_of_the_node_does_not_deadlock() {
         })
         .expect("in order");
         for left in heard.lock().expect("no panic").iter() {
-            assert!(
-                matches!(left, Err(ShutdownError::WouldDeadlock)),
-                "{left:?}"
-            );
+            assert_matches!(left, Err(ShutdownError::WouldDeadlock));
         }
         answer(before).expect("it was applied");
         assert_eq!(journal.count(), 3);
@@ -283,10 +281,7 @@ fn shutdown_on_the_driving_thread_does_not_deadlock() {
         .expect("the node starts");
     driver.poll();
     let left = node.shutdown();
-    assert!(
-        matches!(left, Err(ShutdownError::WouldDeadlock)),
-        "{left:?}"
-    );
+    assert_matches!(left, Err(ShutdownError::WouldDeadlock));
     until("it is driven to its end", || {
         if !driver.poll() {
             driver.wait(DEADLINE);

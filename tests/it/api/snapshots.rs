@@ -1,6 +1,7 @@
 //! Snapshots: on request, by size and at an exact index; restored at a start; log compaction;
 //! states with a disk of their own.
 
+use std::assert_matches;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
@@ -215,10 +216,7 @@ fn a_state_machine_without_snapshots_keeps_its_log() {
         commit(&node, b"+");
     }
     let outcome = snapshot(&node);
-    assert!(
-        matches!(&outcome, Err(SnapshotError::Failed(why)) if why.kind() == io::ErrorKind::Unsupported),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Err(SnapshotError::Failed(why)) if why.kind() == io::ErrorKind::Unsupported);
     assert!(node.status().error.is_none());
     assert_eq!(node.status().first, 1);
 }
@@ -290,7 +288,7 @@ fn the_log_is_compacted_up_to_the_older_snapshot_and_the_rest_can_be_read() {
     let batch = feed.wait(DEADLINE).expect("it runs").expect("in time");
     assert!(batch.items().map(|item| item.index).eq([last]));
     assert!(commands_of(&batch).eq([&long]));
-    assert!(matches!(feed.try_next(), Ok(None)));
+    assert_matches!(feed.try_next(), Ok(None));
     let ahead = node.subscribe_at(Position::at(last + 2)).map(drop);
     assert_eq!(ahead, Err(SubscribeError::Future { last }));
     let count = read(&node, Consistency::Linearizable);
@@ -346,10 +344,7 @@ fn a_durable_state_continues_where_it_ended() {
     hold.disk.lock().expect("sound").0 += 1000;
     let refused = try_start(dir.path(), &hold, true, |it| it).expect_err("it is ahead of the log");
     let says = refused.to_string();
-    assert!(
-        matches!(refused, StartError::StateAheadOfLog { applied, last } if applied > last),
-        "{says}"
-    );
+    assert_matches!(refused, StartError::StateAheadOfLog { applied, last } if applied > last, "{says}");
     assert!(
         says.contains("the log ends with") && says.contains("no peer to fetch them from"),
         "{says}"

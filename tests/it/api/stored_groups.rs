@@ -1,5 +1,6 @@
 //! The life of a group on running hosts: listed, deleted, restored, and its leader moved.
 
+use std::assert_matches;
 use std::process::Command;
 use std::time::Duration;
 
@@ -40,24 +41,15 @@ fn an_old_replica_cannot_harm_a_group_with_its_number() {
     let (steady, old) = (open_all(&hosts, 1), open_all(&hosts, 2));
     (1..=20).for_each(|n| assert_eq!(commit(&old[2], b"x"), n));
     let host = &hosts.hosts[0];
-    assert!(matches!(
-        host.delete_group(2),
-        Err(DeleteError::Open { group: 2 })
-    ));
-    assert!(matches!(
-        host.delete_group(3),
-        Err(DeleteError::Unknown { group: 3 })
-    ));
+    assert_matches!(host.delete_group(2), Err(DeleteError::Open { group: 2 }));
+    assert_matches!(host.delete_group(3), Err(DeleteError::Unknown { group: 3 }));
     assert_eq!(host.stored_groups().expect("listed"), [1, 2]);
     let new = [0, 1].map(|at| {
         old[at].shutdown().expect("it ends");
         hosts.hosts[at].delete_group(2).expect("deleted");
         assert_eq!(hosts.hosts[at].stored_groups().expect("listed"), [1]);
         let same = open(hosts.group(at, 2));
-        assert!(
-            matches!(same, Err(StartError::GroupDeleted { .. })),
-            "{same:?}"
-        );
+        assert_matches!(same, Err(StartError::GroupDeleted { .. }));
         open(hosts.group(at, 2).generation(1).found_with_all(false)).expect("it opens")
     });
     assert_eq!(commit(&new[0], b"x"), 1);
@@ -103,10 +95,7 @@ fn a_group_is_restored_while_the_others_run() {
     let from_backup = |id| hosts.group(0, id).backup(&backup);
     let host = &hosts.hosts[0];
     let other = from_backup(2).start(Election::new(|_| (), |_| ()));
-    assert!(
-        matches!(other, Err(StartError::StateMachineKind { .. })),
-        "{other:?}"
-    );
+    assert_matches!(other, Err(StartError::StateMachineKind { .. }));
     from_backup(1)
         .start(Tally::default())
         .expect_err("it is open");

@@ -1,5 +1,6 @@
 //! Subscriptions to the log.
 
+use std::assert_matches;
 use std::io;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -67,7 +68,7 @@ fn a_waiting_subscriber_on_any_node_gets_each_command_in_order() {
         let read: Vec<_> = read.map(|read| read.expect("no panic")).collect();
         for (node, (got, mut feed)) in three.nodes.iter().zip(read) {
             assert_eq!(got, sent);
-            assert!(matches!(feed.wait(Duration::from_millis(1)), Ok(None)));
+            assert_matches!(feed.wait(Duration::from_millis(1)), Ok(None));
             let waiting = std::thread::spawn(move || feed.wait(DEADLINE).map(drop));
             node.abort();
             assert_eq!(
@@ -134,15 +135,9 @@ fn a_subscriber_holds_the_log_up_to_its_limit_and_is_told_beyond() {
     assert_eq!(drain(&mut patient).map(|commands| commands.len()), Ok(48));
     until("the log is compacted", || node.status().first > 1);
     let fallen = drain(&mut modest).expect_err("it is too far behind");
-    assert!(
-        matches!(fallen, SubscribeError::Compacted { first } if first > 1),
-        "{fallen}"
-    );
+    assert_matches!(fallen, SubscribeError::Compacted { first } if first > 1, "{fallen}");
     let early = node.subscribe_at(Position::at(1));
-    assert!(
-        matches!(early, Err(SubscribeError::Compacted { .. })),
-        "{early:?}"
-    );
+    assert_matches!(early, Err(SubscribeError::Compacted { .. }));
     let last = node.status().last;
     assert_eq!(subscribe(last + 1).next_index(), last + 1);
     for from in [last + 2, u64::MAX] {

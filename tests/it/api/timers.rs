@@ -1,5 +1,6 @@
 //! Timers, in simulated time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ringraft::feed::{FeedEvent, Position, Subscription};
@@ -132,7 +133,7 @@ fn timers_are_on_time_under_a_leader_that_has_caught_up_with_old_entries() {
             cluster.run_for(due - margin - cluster.elapsed());
             assert_eq!(fired(&mut feed), []);
             cluster.run_for(2 * margin);
-            assert!(matches!(fired(&mut feed)[..], [(_, found)] if found == key));
+            assert_matches!(fired(&mut feed)[..], [(_, found)] if found == key);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Versions of the commands: upgrades of an application, their way back, and programs that are too
 //! old.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicU64;
 
 use ringraft::error::{ChangeError, Fault};
@@ -303,7 +304,7 @@ fn a_listed_learner_holds_the_version_back_only_once_it_has_run() {
 
     // With an earlier program it stops alone, and goes on after its upgrade.
     let fault = fault(&places.start(1, release(0)));
-    assert!(matches!(fault, Fault::TooOld { version: 1, .. }), "{fault}");
+    assert_matches!(fault, Fault::TooOld { version: 1, .. }, "{fault}");
     assert_eq!(commit(&voter[0], &[1]).bytes, [1]);
     let learner = places.start(1, release(1));
     assert_eq!(state(&learner), state(&voter[0]));
@@ -366,10 +367,7 @@ fn an_old_program_stops_before_the_entry_and_goes_on_after_its_upgrade() {
     let journal = Journal::default();
     restart(&mut node, places.builder(1), Machine::new(&journal));
     let fault = fault(&node);
-    assert!(
-        matches!(fault, Fault::TooOld { index, version: 1 } if index == before[2]),
-        "{fault}"
-    );
+    assert_matches!(fault, Fault::TooOld { index, version: 1 } if index == before[2], "{fault}");
     assert!(fault.to_string().starts_with("program too old: version 1"));
     assert_eq!(journal.commands(), [[0]]);
     assert_eq!(state(&places.start(0, release(1))), before);
@@ -386,7 +384,7 @@ fn an_old_program_stops_before_the_snapshot_of_its_leader() {
     let start = |app| places.learner(&leader).start(app).expect("it starts");
     let old = start(release(0));
     let fault = fault(&old);
-    assert!(matches!(fault, Fault::TooOld { version: 1, .. }), "{fault}");
+    assert_matches!(fault, Fault::TooOld { version: 1, .. }, "{fault}");
     assert_eq!(old.status().applied, 0);
     let upgraded = start(release(1));
     assert_eq!(state(&upgraded), state(&leader));
@@ -409,10 +407,7 @@ fn a_stored_state_opens_only_with_its_version() {
         node.shutdown().expect("an orderly end");
         for old in [0, 1] {
             let error = start(release(old)).expect_err("too old");
-            assert!(
-                matches!(error, StartError::TooOld { version: 2, .. }),
-                "{error}"
-            );
+            assert_matches!(error, StartError::TooOld { version: 2, .. }, "{error}");
         }
         let forgetful = App {
             forgets_version: true,
@@ -504,10 +499,7 @@ fn a_machine_that_sets_its_version_wrongly_does_not_run() {
         ..release(1)
     };
     let fault = fault(&places.start(0, deaf));
-    assert!(
-        matches!(&fault, Fault::StateMachine(error) if error.call == "upgrade"),
-        "{fault}"
-    );
+    assert_matches!(&fault, Fault::StateMachine(error) if error.call == "upgrade", "{fault}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `Node::watch`: awaited, waited for, and ended with its node; and what the handles promise about
 //! threads.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicUsize;
 
 use ringraft::Driver;
@@ -95,7 +96,7 @@ fn a_watch_reports_the_fault_that_stopped_its_node() {
             break fault;
         }
     };
-    assert!(matches!(fault, Fault::StateMachine(_)), "{fault}");
+    assert_matches!(fault, Fault::StateMachine(_), "{fault}");
     // A task needs no thread for it.
     let seen = |state: Option<NodeState>| state.expect("the fault comes first").error;
     while block_on(async { seen(awaited.changed().await) }).is_none() {}

@@ -6,6 +6,7 @@
 //! └───────── acknowledged ───────────┴──────────── in flight ───────────┘
 //! ```
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Instant;
 use std::{fs, mem};
@@ -44,7 +45,7 @@ fn only_overlapping_rounds_before_a_hole_have_the_last_memos() {
         // The rounds after the hole vouch for this one.
         erase_round(dir, ACKNOWLEDGED[2]);
         let error = replay(&Disk::new(dir.join("1"))).expect_err("a needed round is missing");
-        assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+        assert_matches!(error, StorageError::Corrupt { .. }, "{error}");
     });
 }
 

@@ -2,6 +2,7 @@
 //! the place, the others keep serving, and the node starts, reports the damage and recovers
 //! everything.
 
+use std::assert_matches;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -106,7 +107,7 @@ fn verify(what: &str, data: &Path) -> (bool, String) {
     let done = done.expect("the tool runs");
     let output = String::from_utf8_lossy(&done.stdout).into_owned();
     let code = done.status.code();
-    assert!(matches!(code, Some(0 | 1)), "{code:?}: {output}");
+    assert_matches!(code, Some(0 | 1), "{code:?}: {output}");
     (code == Some(0), output)
 }
 

@@ -1,5 +1,6 @@
 //! Tests of servers that join and leave a running cluster, by `RAFT …` over the Redis protocol.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use redis::Value;
@@ -166,7 +167,7 @@ fn a_change_that_cannot_be_made_says_what_to_do() {
     }
     assert_eq!(members_without_change(&cluster, leader).len(), before.len());
     let help = raft(&cluster, leader, "HELP");
-    assert!(matches!(help, Ok(Value::Array(lines)) if lines.len() > 10));
+    assert_matches!(help, Ok(Value::Array(lines)) if lines.len() > 10);
 
     // Without the dead one, two of three voters are left. Without another one, one of two would be.
     cluster.kill(follower);

@@ -133,6 +133,8 @@ impl Passwords {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -151,6 +153,6 @@ mod tests {
 
     #[test]
     fn the_hash_of_no_password_is_valid() {
-        assert!(matches!(bcrypt::non_truncating_verify("", NONE), Ok(false)));
+        assert_matches!(bcrypt::non_truncating_verify("", NONE), Ok(false));
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of gRPC clients, beside HTTP clients.
 
+use std::assert_matches;
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
@@ -412,10 +413,7 @@ fn each_request_needs_a_token_and_its_permission() {
         servers.port(0)
     ))
     .call();
-    assert!(
-        matches!(list, Err(ureq::Error::StatusCode(403))),
-        "{list:?}"
-    );
+    assert_matches!(list, Err(ureq::Error::StatusCode(403)));
 }
 
 #[test]

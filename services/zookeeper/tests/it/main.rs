@@ -23,6 +23,7 @@ mod tls;
 mod volume;
 mod watches;
 
+use std::assert_matches;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -401,10 +402,10 @@ fn queries_on_any_server_keep_a_session_alive_and_silence_ends_it() {
         std::thread::sleep(Duration::from_millis(20));
     }
     let ended = silent.receive().expect_err("the connection is closed");
-    assert!(matches!(
+    assert_matches!(
         ended.kind(),
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
-    ));
+    );
     let session = silent.session;
     assert_eq!(servers.connect(leader, session, 4000).session.id, 0);
 }

@@ -1,6 +1,7 @@
 //! Data of ZooKeeper's own server, 3.8.0, moves in and out. `tests/golden/zookeeper-3.8` says what
 //! it has.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ fn assert_same_nodes(client: &mut Client) {
     client.send(&auth).expect("sent");
     client.receive().expect("a reply");
     let (code, _) = client.call(DELETE, path(LIMITED).int(-1)).expect("a reply");
-    assert!(matches!(code, 0 | NO_NODE), "{code}");
+    assert_matches!(code, 0 | NO_NODE, "{code}");
     let nodes = fs::read_to_string(Path::new(GOLDEN).join("nodes.txt"));
     for line in nodes.expect("a text").lines() {
         let [node, data, acl] = line.split('\t').collect::<Vec<_>>()[..] else {

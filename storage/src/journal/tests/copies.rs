@@ -1,6 +1,8 @@
 //! Tests of directories that mix the files of several moments, as a careless copy leaves them, and
 //! of a tool's view before a start.
 
+use std::assert_matches;
+
 use super::*;
 use crate::inspect::{Outcome, ReadOnly, inspect_in};
 
@@ -212,10 +214,7 @@ fn a_log_in_use_gets_no_entries() {
     let before = content(&left, SEGMENT);
     let _running = left.folder("group-3").lock("LOCK").expect("free");
     let refused = replay(&left);
-    assert!(
-        matches!(refused, Err(StorageError::Locked { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(StorageError::Locked { .. }));
     assert!(content(&left, SEGMENT) == before, "a log was changed");
 }
 

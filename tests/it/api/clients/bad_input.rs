@@ -1,6 +1,7 @@
 //! Bad input at a port for clients: its sender gets an error or is closed, and a client beside it
 //! is served. Also bad input for a client.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -108,10 +109,7 @@ fn a_wrong_version_and_a_server_of_garbage_are_named() {
         assert_eq!(server.next().expect("a hello").encode(false), hello(4, 1));
         server.send(&answer);
         let result = outcome(pending);
-        assert!(
-            matches!(&result, Err(Error::Refused(why)) if why.contains(says)),
-            "{result:?}"
-        );
+        assert_matches!(&result, Err(Error::Refused(why)) if why.contains(says));
     }
 }
 
@@ -197,11 +195,9 @@ fn a_client_that_never_reads_is_not_read_either_and_is_closed() {
         .join()
         .expect("no panic")
         .expect("the node stops reading");
-    assert!(
-        matches!(
-            error.kind(),
-            ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
-        ),
+    assert_matches!(
+        error.kind(),
+        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe,
         "{error}"
     );
     until("only the good client is left", || {
@@ -285,10 +281,7 @@ fn a_client_does_not_move_to_another_cluster() {
     assert_eq!(count(client.propose(b"+")), 1);
     ours.reopen_port(0, &other.nodes[0]);
     let result = outcome(client.read(b"", Consistency::Stale));
-    assert!(
-        matches!(&result, Err(Error::Refused(why)) if why.contains("another group")),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(Error::Refused(why)) if why.contains("another group"));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Commands and reads of clients: the search for the leader, retries, sessions and limits.
 
+use std::assert_matches;
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -57,10 +58,10 @@ fn a_follower_answers_each_kind_of_read_and_is_left_only_if_it_does_not_forward(
         );
         assert!(reply.index >= written.index);
     }
-    assert!(matches!(
+    assert_matches!(
         outcome(client.read(b"panic", Consistency::Stale)),
         Err(Error::Failed(_))
-    ));
+    );
     assert_eq!(count(client.read(b"", Consistency::Log)), 1);
     assert_eq!(client.node().map(NodeId), service.nodes[0].leader());
 }
@@ -219,11 +220,9 @@ fn a_timeout_says_whether_the_command_may_have_been_applied() {
     let (gate, mut results) = (journal.shut(), Vec::new());
     (0..2).for_each(|tag| pipeline.propose(tag, b"+").expect("room"));
     pipeline.poll(DEADLINE, |answer| results.push(answer.result));
-    assert!(
-        matches!(
-            results[..],
-            [Err(Error::Unknown), Err(Error::Unavailable(_))]
-        ),
+    assert_matches!(
+        results[..],
+        [Err(Error::Unknown), Err(Error::Unavailable(_))],
         "{results:?}"
     );
     gate.open();

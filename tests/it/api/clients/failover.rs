@@ -1,5 +1,6 @@
 //! A client leaves a node that cannot serve it, and takes new addresses.
 
+use std::assert_matches;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
@@ -44,7 +45,7 @@ fn without_a_majority_a_feed_gets_an_error_and_a_stale_read_its_reply() {
     let client = service.client_with(Options::new().timeout(Duration::from_millis(500)));
     let end = Position::at(service.nodes[0].status().applied + 1);
     let result = client.subscribe_at(end).wait(DEADLINE);
-    assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+    assert_matches!(result, Err(Error::Unavailable(_)));
     assert_eq!(count(service.client().read(b"", Consistency::Stale)), 1);
 }
 
@@ -59,7 +60,7 @@ fn a_replica_of_a_deleted_group_serves_nothing_and_judges_no_position() {
     let client = || Client::new([old.addresses[0], new.addresses[0]], &options).expect("a client");
     // The replica may still believe in its leader.
     let resumed = client().subscribe_at(position).wait(DEADLINE);
-    assert!(matches!(resumed, Ok(Some(_))), "{resumed:?}");
+    assert_matches!(resumed, Ok(Some(_)));
     until("it knows no leader", || old.nodes[0].leader().is_none());
     assert_eq!(first_position(&client()), position);
     assert_eq!(count(client().read(b"", Consistency::Stale)), 2);
@@ -98,7 +99,7 @@ fn a_feed_gets_from_another_node_what_is_damaged_on_its_own() {
     let alone = Client::new(&service.addresses[..1], &Options::new()).expect("a client");
     let [failed, served] =
         [alone, client].map(|it| it.subscribe_at(Position::at(index)).wait(DEADLINE));
-    assert!(matches!(failed, Err(Error::Failed(_))), "{failed:?}");
+    assert_matches!(failed, Err(Error::Failed(_)));
     assert_eq!(
         served.expect("no error").expect("a batch").items().count(),
         2

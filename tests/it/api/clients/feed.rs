@@ -1,5 +1,6 @@
 //! The feed and the outputs, as a client gets them.
 
+use std::assert_matches;
 use std::io;
 use std::time::Duration;
 
@@ -320,10 +321,7 @@ fn a_hold_beyond_the_limits_is_refused_and_changes_no_other() {
         (&long, 1, "name"),
     ] {
         let refused = hold(name, max_bytes);
-        assert!(
-            matches!(&refused, Err(Error::HoldRefused(why)) if why.contains(says)),
-            "{refused:?}"
-        );
+        assert_matches!(&refused, Err(Error::HoldRefused(why)) if why.contains(says));
     }
     client
         .release_hold("own")

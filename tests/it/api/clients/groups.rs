@@ -1,5 +1,6 @@
 //! `Host::serve`, `Cluster` and `ClusterPipeline`: many groups behind one port of each host.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io;
 use std::pin::Pin;
@@ -365,10 +366,7 @@ fn an_unknown_group_is_named_and_a_known_one_is_awaited() {
 }
 
 fn assert_other_cluster<T: std::fmt::Debug>(result: Result<T, Error>) {
-    assert!(
-        matches!(&result, Err(Error::Refused(why)) if why.contains("another cluster")),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(Error::Refused(why)) if why.contains("another cluster"));
 }
 
 #[test]
@@ -560,10 +558,7 @@ fn the_port_of_a_host_has_its_guard_and_ends_with_the_host() {
     });
     assert_eq!(add(&right.group(1)), 1);
     let result = outcome(wrong.group(1).propose(b"+"));
-    assert!(
-        matches!(&result, Err(Error::Refused(why)) if why.contains("key")),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(Error::Refused(why)) if why.contains("key"));
 
     let session = right.group(1).session();
     for closing in right.close() {

@@ -1,5 +1,6 @@
 //! Shared keys and TLS at the port for clients.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 use ringraft::ServeOptions;
@@ -42,10 +43,7 @@ fn assert_refused(service: &Rig, guard: Guard, says: &str) {
 
 fn assert_client_refused(client: &Client, says: &str) {
     let result = outcome(client.propose(b"+"));
-    assert!(
-        matches!(&result, Err(Error::Refused(why)) if why.contains(says)),
-        "{says}: {result:?}"
-    );
+    assert_matches!(&result, Err(Error::Refused(why)) if why.contains(says), "{says}: {result:?}");
 }
 
 #[test]

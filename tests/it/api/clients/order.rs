@@ -1,5 +1,6 @@
 //! The commands of a client are applied in the order of its calls.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ringraft::ServeOptions;
@@ -80,6 +81,6 @@ fn without_sessions_a_command_that_was_overtaken_is_not_repeated() {
         (3, Outcome::Unavailable),
     ]);
     answer(&[(3, Outcome::Done)]);
-    assert!(matches!(outcome(first), Err(Error::Unavailable(why)) if why.contains("overtaken")));
+    assert_matches!(outcome(first), Err(Error::Unavailable(why)) if why.contains("overtaken"));
     assert!(outcome(second).is_ok() && outcome(third).is_ok());
 }

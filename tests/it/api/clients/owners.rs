@@ -1,5 +1,6 @@
 //! A session belongs to its client, which keeps it alive and learns of its end.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -296,10 +297,7 @@ fn an_embedded_session_that_a_client_has_claimed_counts_as_expired() {
     let expired = SessionError::Expired { in_doubt: false };
     assert_eq!(embedded.keep_alive(), Err(expired));
     let refused = embedded.propose(b"+");
-    assert!(
-        matches!(refused, Err(SessionError::Expired { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(SessionError::Expired { .. }));
     assert_eq!(embedded.close(), Ok(()));
 }
 

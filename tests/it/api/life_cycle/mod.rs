@@ -3,6 +3,7 @@
 
 mod meetings;
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -458,10 +459,7 @@ fn a_node_with_entries_of_a_term_that_was_led_twice_is_excluded() {
     });
     site.start(2, "1 2 3");
     let cause = site.until_excluded(2);
-    assert!(
-        matches!(cause, ExclusionCause::Diverged { .. }),
-        "{cause:?}"
-    );
+    assert_matches!(cause, ExclusionCause::Diverged { .. });
     commit(site.node(1), b"more");
 }
 
@@ -798,10 +796,7 @@ fn a_restarted_node_keeps_the_committed_entries_that_a_majority_has_lost() {
     (0..9).for_each(|_| drop(commit(site.node(2), b"other")));
     site.start(1, "1 2 3");
     let cause = site.until_excluded(1);
-    assert!(
-        matches!(cause, ExclusionCause::Diverged { .. }),
-        "{cause:?}"
-    );
+    assert_matches!(cause, ExclusionCause::Diverged { .. });
     assert_eq!(site.status(1).last, last);
 }
 
@@ -819,10 +814,7 @@ fn a_node_stops_whose_committed_entries_a_majority_has_lost() {
     (0..9).for_each(|_| drop(commit(site.node(2), b"other")));
     site.start(1, "1 2 3");
     let cause = site.until_excluded(1);
-    assert!(
-        matches!(cause, ExclusionCause::Diverged { .. }),
-        "{cause:?}"
-    );
+    assert_matches!(cause, ExclusionCause::Diverged { .. });
     site.start(1, "1 2 3");
     assert_eq!(site.until_excluded(1), cause);
     assert_eq!(read(site.node(2), Consistency::Linearizable), 10);

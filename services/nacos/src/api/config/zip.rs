@@ -362,6 +362,8 @@ fn describe(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use zip::ZipArchive;
 
     use super::*;
@@ -479,15 +481,12 @@ mod tests {
         let unpacked = describe(text, files.into()).expect("readable");
         assert_eq!(unpacked.items[0].desc.as_deref(), Some("it's"));
         assert_eq!((unpacked.items.len(), unpacked.unrecognized.len()), (1, 3));
-        assert!(matches!(
-            describe("metadata: []", Vec::new()),
-            Err(Damage::Metadata)
-        ));
+        assert_matches!(describe("metadata: []", Vec::new()), Err(Damage::Metadata));
         let deep = "[".repeat(100_000);
-        assert!(matches!(describe(&deep, Vec::new()), Err(Damage::Metadata)));
+        assert_matches!(describe(&deep, Vec::new()), Err(Damage::Metadata));
         let bomb =
             "a: &a [x,x,x,x,x,x,x,x,x]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a,*a]\nmetadata: [*b,*b]";
-        assert!(matches!(describe(bomb, Vec::new()), Err(Damage::Metadata)));
+        assert_matches!(describe(bomb, Vec::new()), Err(Damage::Metadata));
     }
 
     #[test]
@@ -510,7 +509,7 @@ mod tests {
             .is_ok()
         };
         assert!(fits(2, 100_000) && !fits(2, 99_999) && !fits(1, 100_000));
-        assert!(matches!(unpack(b"no archive"), Err(Damage::Archive)));
+        assert_matches!(unpack(b"no archive"), Err(Damage::Archive));
     }
 
     #[test]

@@ -236,6 +236,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn add(state: &mut State, name: &str) {
@@ -255,7 +257,7 @@ mod tests {
             Answer::Done
         );
         let again = state.apply(Change::AddFirstUser(Secret("other".into())));
-        assert!(matches!(again, Answer::Refused(_)));
+        assert_matches!(again, Answer::Refused(_));
         add(&mut state, "ann");
         let orders = Resource::config("dev", "g", "orders");
         assert!(state.may("nacos", Action::Write, &orders));
@@ -291,7 +293,7 @@ mod tests {
             Change::RemoveUser(FIRST_USER.into()),
             Change::RemoveRole { role, user },
         ] {
-            assert!(matches!(state.apply(change), Answer::Refused(_)));
+            assert_matches!(state.apply(change), Answer::Refused(_));
         }
         assert!(state.is_admin(FIRST_USER));
     }

@@ -1,5 +1,7 @@
 //! Tests of changes to services and instances.
 
+use std::assert_matches;
+
 use super::super::names::DEFAULT_CLUSTER;
 use super::super::overrides::{Merge, RETENTION_MS};
 use super::*;
@@ -93,7 +95,7 @@ fn an_update_needs_its_instance() {
     };
     *must_exist = true;
     let answer = apply(&mut state, update.clone());
-    assert!(matches!(answer, Answer::Rejected(_)));
+    assert_matches!(answer, Answer::Rejected(_));
     apply(&mut state, register(1, true));
     assert_eq!(apply(&mut state, update), Answer::Done);
 }
@@ -236,7 +238,7 @@ fn only_its_connection_removes_an_instance_of_grpc() {
     apply(&mut state, by_connection(1, 1, &[1], 1.0));
     let (service, instance) = (service("g@@s"), key(1, true));
     let refused = apply(&mut state, Change::RemoveService(service.clone()));
-    assert!(matches!(refused, Answer::Rejected(_)));
+    assert_matches!(refused, Answer::Rejected(_));
     apply(&mut state, Change::Deregister { service, instance });
     let expiry = Change::Expire(vec![registration(&state, 1)]);
     apply(&mut state, expiry);
@@ -352,10 +354,7 @@ fn added_metadata_has_limits() {
     for port in 0..600 {
         state.apply(register(port, true), 0);
     }
-    assert!(matches!(
-        apply(&mut state, edit(add("x"))),
-        Answer::Changed(_)
-    ));
+    assert_matches!(apply(&mut state, edit(add("x"))), Answer::Changed(_));
     let before = state.digest();
     let everywhere = Change::Edit {
         service: service("g@@s"),
@@ -363,7 +362,7 @@ fn added_metadata_has_limits() {
         edit: add("x"),
     };
     for change in [edit(add("y")), everywhere] {
-        assert!(matches!(apply(&mut state, change), Answer::Rejected(_)));
+        assert_matches!(apply(&mut state, change), Answer::Rejected(_));
         assert_eq!(state.digest(), before);
     }
 }

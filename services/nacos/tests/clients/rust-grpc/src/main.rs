@@ -1,6 +1,7 @@
 //! Tests the servers with the crate `nacos-sdk`: `nacos-sdk-steps SERVERS NAME`. `failover.py`
 //! explains the steps.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -59,10 +60,7 @@ async fn main() -> Result<(), Error> {
     let (data_id, seen) = (format!("{name}.properties"), Arc::new(Seen::default()));
 
     let missing = configs.get_config("missing".into(), GROUP.into()).await;
-    assert!(
-        matches!(missing, Err(Error::ConfigNotFound(_))),
-        "{missing:?}"
-    );
+    assert_matches!(missing, Err(Error::ConfigNotFound(_)));
     let first = configs.get_config(data_id.clone(), GROUP.into()).await?;
     assert_eq!(first.content(), "step=0");
     configs
