@@ -15,7 +15,7 @@
 //! | *nodes agree*: all nodes of a history have the same states | a state of a node | the states that a rollback can have undone, until the site is right again: "history rolled back", "group began twice with a backup" |
 //! | *no acknowledged write is lost*: an answer has all that its history answered before the request | an answer | the same |
 //! | *no acknowledged write is overwritten*: a directory leaves a history that has answered only by a reset | a directory leaves a history | none |
-//! | *an empty majority serves no empty state*: a group is bootstrapped only after each of its voters has run without data | a group is bootstrapped | a site without `found_with_all` |
+//! | *an empty majority serves no empty state*: a group is bootstrapped only after each of its voters has run without data | a group is bootstrapped with `found_with_all` | none. The promise does not cover a "bootstrap without found_with_all" |
 //! | *nodes that serve agree*: all members have the same state | a member of a site that is right | a member that the digests stop during the check |
 //! | *no healthy node is excluded*: each exclusion has its cause | an exclusion | none |
 //! | *no fault without a cause* | a poll with work | a disk whose power is about to fail; digests that differ after a rollback |
@@ -27,7 +27,7 @@
 //! | *an established group is not stopped*: no holder of one of its voter records is excluded (`meetings.rs`, like the next rows) | the directory of a voter record runs after a probe | the operator's reset on a member's directory; a rollback; a holder whose log lacks its voter record, as an empty one does; a joint change of the members |
 //! | *an established majority serves* | after a probe, the directories of most voter records run at their addresses, and list each other rightly | the same; any uncommitted change of the members; holders that skip different commands; a holder that was excluded before the group was established |
 //! | *a meeting is not silent*: both nodes show a refusal | two nodes of different histories have met on a site that is not right, and one has the other's id and address as a voter | a node that is excluded or has changed its history since |
-//! | *no group serves over another one's data* at an open voter record, or as the only voter where a serving group has a voter record | two histories have met in that way | the meetings of followers; "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor |
+//! | *no group serves over another one's data* at an open voter record, or as the only voter where a serving group has a voter record | a leader has met another history in that way, or has stopped for that | "clusters with different names met"; a restored group beside a leftover that does not serve; a history beside its ancestor. The promise does not cover "only followers met" |
 //! | *an alarm ends with its meeting*: no node shows another history of a process that has ended | a running node of a site that is right | an id that another running process has |
 //!
 //! The operator also avoids these cases (`moves.rs`, `leftovers.rs`), so no check sees them. Those
@@ -129,15 +129,15 @@ impl Site<'_> {
             return Ok(());
         }
         let members = process.shared.report.members.get();
-        let is_exempt = !self.plan.config.group.found_with_all;
-        if self
-            .initial_members
-            .insert(self.servers[at].dir.incarnation)
-        {
-            self.counts.add_occasion(names::NO_EMPTY_STATE, is_exempt);
-        }
-        if is_exempt {
+        let incarnation = self.servers[at].dir.incarnation;
+        let is_first_poll = self.initial_members.insert(incarnation);
+        if !self.plan.config.group.found_with_all {
+            let name = "exempt: bootstrap without found_with_all";
+            self.counts.add_many(name, is_first_poll.into());
             return Ok(());
+        }
+        if is_first_poll {
+            self.counts.add_occasion(names::NO_EMPTY_STATE, false);
         }
         let dirs = self
             .servers
@@ -285,6 +285,10 @@ impl Site<'_> {
         };
         self.counts.add(name);
         self.counts.add_occasion(names::EXCLUSION_HAS_CAUSE, false);
+        if cause == ExclusionCause::FoundedOver {
+            // The node has stopped at a meeting, usually before a probe could see that meeting.
+            self.counts.add_occasion(names::NO_SERVICE_OVER_DATA, false);
+        }
         self.check_stop(at, cause)?;
         if has_cause {
             Ok(())

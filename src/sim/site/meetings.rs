@@ -169,7 +169,10 @@ impl Site<'_> {
     pub(super) fn check_rivals(&mut self, rivals: &[Rivals]) -> CheckResult {
         self.counts
             .add_many("path: two histories met", (!rivals.is_empty()).into());
-        // By the two histories: whether any meeting of their nodes was judged.
+        if !rivals.is_empty() && !rivals.iter().any(|pair| pair.is_led) {
+            self.counts.add("exempt: only followers met");
+        }
+        // By the two histories: whether any meeting of their leaders was judged.
         let mut judged = BTreeMap::<[usize; 2], bool>::new();
         for pair in rivals {
             let [a, b] = pair.servers;
@@ -183,7 +186,10 @@ impl Site<'_> {
             if must_show && (is_silent(a) || is_silent(b)) {
                 violation(names::MEETING_SHOWN, format!("s{a} and s{b}"))?;
             }
-            let is_judged = pair.is_led && (!are_rivals || self.check_leader_of(pair)?);
+            if !pair.is_led {
+                continue;
+            }
+            let is_judged = !are_rivals || self.check_leader_of(pair)?;
             let [ours, theirs] = pair.histories;
             *judged
                 .entry([ours.min(theirs), ours.max(theirs)])
