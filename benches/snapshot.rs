@@ -75,7 +75,7 @@ fn what_a_snapshot_costs(c: &mut Criterion) {
     let members = vec![storage::Member::voter(NodeId(1), "n1:7100")];
     let mut meta = SnapshotMeta {
         term: 1,
-        membership: storage::Membership::new(1, 0, members).expect("valid"),
+        membership: storage::Membership::new(storage::HistoryId(1), 0, members).expect("valid"),
         ..SnapshotMeta::default()
     };
     let mut group = c.benchmark_group("snapshot_file");

@@ -206,7 +206,7 @@ impl Engine {
         // If this leader failed in the joint step, such voters could elect no other leader, and so
         // never fill their open voter records.
         let open =
-            Vec::from_iter(open_voter_records(&membership).filter(|id| next.voters.contains(&*id)));
+            Vec::from_iter(open_voter_records(&membership).filter(|id| next.voters.contains(id)));
         if next.is_joint() && 2 * open.len() >= next.voters.len() {
             let node = open[0];
             return Err(ChangeError::NotCaughtUp { node });

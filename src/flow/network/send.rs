@@ -410,8 +410,6 @@ fn refuse(requests: &Requests, body: &[u8], error: SendError) {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
-
     use storage::record::{self, Header};
     use storage::{Log, Memory, Options, Proposer};
 
@@ -528,7 +526,7 @@ mod tests {
         rewrite(&mut log, &[3, 3], 8);
         for (term, commit) in [(5, 2), (3, 0)] {
             let frames = queue(&log, second_entry(term, commit), term);
-            assert_matches!(frames[..], [(_, Body::Log(_))]);
+            assert!(matches!(frames[..], [(_, Body::Log(_))]));
         }
     }
 }

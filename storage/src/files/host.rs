@@ -525,7 +525,7 @@ mod tests {
         let path = dir.path().join("data");
         let open = |host: &HostIdentity| HostDirectory::open(Disk::new(&path), host, true);
         let held = open(&host()).expect("created");
-        assert_eq!(held.groups().expect("listed"), []);
+        assert_eq!(held.groups().expect("listed"), [0_u32; 0]);
         for name in ["group-11", "group-2", "group-02", "group-x", "other"] {
             std::fs::create_dir(path.join(name)).expect("created");
         }

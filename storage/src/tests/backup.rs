@@ -251,7 +251,7 @@ fn an_attempt_that_was_interrupted_leaves_nothing_to_open() {
     let left = host.group_path(9).with_extension("new");
     std::fs::create_dir_all(left.join("log")).expect("created");
     std::fs::write(left.join("identity"), "half").expect("written");
-    assert_eq!(host.groups().expect("listed"), []);
+    assert_eq!(host.groups().expect("listed"), [0_u32; 0]);
 
     // The backup is exchanged after it was verified.
     fixture.back_up(Some(41)).expect("sound");

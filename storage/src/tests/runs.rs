@@ -90,7 +90,7 @@ fn any_range_is_read_and_dumped() {
                 .map(|(header, _)| header.index)
                 .eq(first..=last)
         );
-        let mut dumped = Vec::new();
+        let mut dumped = Vec::<u8>::new();
         let mut visit = |item: Dumped<'_>| match item {
             Dumped::Record { record, .. } => {
                 dumped.extend(record.bytes);

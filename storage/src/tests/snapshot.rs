@@ -607,7 +607,7 @@ fn a_pruned_file_stays_complete_while_it_is_read() {
     }
     assert_eq!(
         snapshots.disk_bytes().expect("read"),
-        snapshots.list().iter().map(|id| id.bytes).sum()
+        snapshots.list().iter().map(|id| id.bytes).sum::<u64>()
     );
     let mut end = [0; 1000];
     let read = source.read_at(source.len() - 1000, &mut end).expect("read");
