@@ -30,7 +30,8 @@ pub enum Error {
     /// cluster is wrong.
     Refused(String),
     /// **The command may have been applied, or may still be**, at most once. The timeout has
-    /// passed; or the group has no sessions, and the connection or the leader was lost.
+    /// passed; or the group has no sessions, and the connection or the leader was lost; or an
+    /// attempt had an unknown outcome, and its retry then failed permanently.
     Unknown,
     /// The session has ended, and with it everything that the state machine ties to the session,
     /// such as locks. The next command opens a new session.

@@ -28,13 +28,14 @@ struct Destination<'a> {
 
 impl Hosts {
     /// Writes a backup of a group to `to`
-    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)), with every command that was
-    /// acknowledged before the call. Returns the node that sent the backup, and the backup's last
-    /// index. Until the first byte arrives, the call waits for elections, restarts and other
-    /// backups, within the `timeout` given to `new`.
+    /// ([`Node::export_snapshot`](crate::Node::export_snapshot)). If the group has a leader, the
+    /// backup has every command that was acknowledged before the call. Returns the node that sent
+    /// the backup, and the backup's last index. Until the first byte arrives, the call waits for
+    /// elections, restarts and other backups, within the `timeout` given to `new`.
     ///
-    /// `from` is the node to ask. With `None`, the followers are asked in turn, then the leader,
-    /// and last the nodes whose clocks disagree with the voters' clocks.
+    /// `from` is the node to ask. With `None`, the healthy followers are asked, the most advanced
+    /// first, and then the leader. The nodes whose clocks disagree with the voters' clocks come
+    /// last.
     ///
     /// If the group has two histories, `from` has to name a node. A named node also answers without
     /// a leader, with the entries that it has. It does so at once if no majority of the voters

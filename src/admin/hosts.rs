@@ -311,8 +311,9 @@ impl Survey {
         addrs
     }
 
-    /// The lines that have a member at another address than the log has. Not those at which a node
-    /// is refused: it is no member.
+    /// The lines of the nodes' lists that give a member another address than the log does. A line
+    /// is left out if the reporting node has a refusal for that id, since a refused node is no
+    /// member.
     fn moved(&self) -> impl Iterator<Item = &MemberReport> {
         let groups = self.hosts.values().flat_map(|host| &host.groups);
         groups.flat_map(|group| {

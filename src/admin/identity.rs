@@ -1,9 +1,10 @@
 //! Decides whether a host belongs to the surveyed cluster, or to another cluster with the same
 //! name, such as a restored copy.
 //!
-//! Each group has a *random half*: the high half of its history id, which a bootstrap or a
-//! restore draws. A cluster's *uid* is the number of one group, the *anchor*, together with a
-//! random number that is normally that group's random half (`net/src/uid.rs`). The rules, in order:
+//! Each group has a *random half*: the high half of its history id, which a bootstrap draws, and a
+//! restore derives from the backup. A cluster's *uid* is the number of one group, the *anchor*,
+//! together with a random number that is normally that group's random half (`net/src/uid.rs`). The
+//! rules, in order:
 //!
 //! 1. A uid with the same anchor as a known uid, and another random number, proves another cluster.
 //! 2. The cluster's own uid proves the same cluster.

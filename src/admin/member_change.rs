@@ -173,8 +173,8 @@ impl MemberChange {
                 }
                 if let (false, Some(replaced)) = (is_new, replaced) {
                     // A single step promotes the new node and removes the old one, so an
-                    // interrupted replacement never leaves both as voters. The new node was a voter
-                    // before, and removing the old one would shrink the group.
+                    // interrupted replacement never leaves both as voters. So if both vote, the new
+                    // node was a voter before, and removing the old one would shrink the group.
                     if found.votes && replaced.votes {
                         let (old, new) = (*old, new.id);
                         return Err(MemberChangeError::BothVote { old, new });

@@ -36,11 +36,11 @@
 // - A *survey* is the status reports of all hosts that answer (`hosts.rs`). A host that does not
 //   answer is *silent*.
 // - A *history* is one lineage of a group's log, named by a 64-bit number. The high half, the
-//   *random half*, is drawn at random when the group is bootstrapped or restored. A forced reset of
-//   the members changes only the low half. Two histories of one group never merge.
+//   *random half*, is drawn by the first leader, or derived from the backup in a restore. A forced
+//   reset of the members changes only the low half. Two histories of one group never merge.
 // - A group's *generation* rises when the group is deleted and created again with the same number.
 // - An *incarnation* is the random number that identifies a data directory. A *voter record* is the
-//   incarnation that the group's log stores for a member.
+//   log's record of a voter's id, address and incarnation. An *open* record has no incarnation yet.
 // - The *uid* tells two clusters with the same name apart (`identity.rs`).
 // - The *roster* is the list of hosts and groups that the tool stores on each host (`roster/`).
 //

@@ -402,7 +402,7 @@ fn problems(status: &Status) -> Vec<String> {
     let list = status.list_problem.iter();
     let list = list.map(|problem| format!("list of members: {problem}"));
     let open = Vec::from_iter(status.open_seats.iter().map(NodeId::to_string));
-    // A member without a voter record may be the reason why the running voters elect no leader. So
+    // A voter with an open record may be the reason why the running voters elect no leader. So
     // a node without a leader reports it too; otherwise only the leader does.
     let lacks_leader = status.leader.is_none() && status.excluded.is_none();
     let open = ((status.role == Role::Leader || lacks_leader) && !open.is_empty())

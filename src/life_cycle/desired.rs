@@ -12,7 +12,7 @@
 //! | a start without a saved list: a new directory, or the first start after an upgrade | no |
 //! | the committed members match the list | no |
 //! | a new change of the members contradicts the list | no |
-//! | the members are reset | yes: the listed nodes are added again |
+//! | the members are reset | yes, so that the listed nodes are added again; no if the reset was already committed when it reached this node |
 //!
 //! A change ends the request only on nodes that receive the change before its commit. A node that
 //! finds the change already committed cannot tell whether the change or its list is newer, and
@@ -185,7 +185,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_desired_lasts_through_restarts_until_the_members_are_as_listed() {
+    fn a_request_lasts_through_restarts_until_the_members_are_as_listed() {
         let mut desired = restarted_with("1 2 4");
         desired.follow(members(5, "1 2 3 4?"), true);
         desired.end_if_committed(&members(5, "1 2 3 4?"));
@@ -200,7 +200,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_later_change_by_an_administrator_ends_the_desired() {
+    fn a_later_change_by_an_administrator_ends_the_request() {
         for change in ["1 2", "1 2 3 5?", "1 2 3@x", "1 2 3?"] {
             let mut desired = restarted_with("1 2 3 4");
             let (saved, mut lagging) = (desired.take_unsaved(), desired.clone());
@@ -214,7 +214,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_reset_of_the_members_renews_the_desired() {
+    fn a_reset_of_the_members_renews_the_request() {
         let mut desired = restarted_with("1 2 3");
         desired.follow(
             Arc::new(

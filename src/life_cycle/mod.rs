@@ -17,7 +17,8 @@
 //! - The *effective* members are those in the last membership entry of the node's log, whether or
 //!   not that entry is committed.
 //! - In a *bootstrap*, empty nodes with the same list elect the first leader of a new group. These
-//!   nodes are the *initial members*. In a *restore*, the initial members begin with a backup.
+//!   nodes are the *initial members*. In a *restore*, the initial members begin with a backup. By
+//!   default, both wait until every initial voter has connected once.
 //! - A node has *joined* if it is not an initial member. An empty node that finds an existing group
 //!   *gives up the bootstrap*, and *waits to join* until a leader adds it. Such a node counts as
 //!   joined while it still waits.

@@ -18,8 +18,8 @@
 //! | a returning voter has caught up | it becomes a voter |
 //! | no list is agreed, or the members match the agreed list | none |
 //! | a member runs with its directory at the new address of its line | it is moved. The others commit that, since it does not count before |
+//! | only new nodes have not connected, the list also removes members, and it tolerates as many failures without the absent nodes | the last two rows apply, without the lines of the absent nodes |
 //! | a node that the list adds, moves or promotes has not connected with that list | none, so that a wrong line changes no member; [`Group::next_leader`] may apply |
-//! | the same, but the list also removes members, and tolerates as many failures without the absent new nodes | the rows below apply, without the lines of the absent nodes |
 //! | the list has new nodes | they become learners |
 //! | the new voters, and a majority of the listed voters, have caught up | the members become the listed ones |
 //!

@@ -215,7 +215,8 @@ pub(crate) enum Admission {
 ///
 /// Any other peer is refused, with two exceptions: a leader has added the peer, or this node knows
 /// no members. This node's log may be behind in both cases, so the peer is
-/// [heard](Admission::Heard).
+/// [heard](Admission::Heard). A peer that is not refused, but runs at an address at which it may
+/// not count, is [elsewhere](Admission::Elsewhere).
 ///
 /// For example, the log names C's directory, and C restarts with an empty one. A and B refuse C,
 /// because C has forgotten its votes and the entries that it acknowledged.

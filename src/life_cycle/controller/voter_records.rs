@@ -12,9 +12,11 @@
 //!    node's state machine get entries, and only then does the leader take proposals. So a node
 //!    with a command or a snapshot is never tentative.
 //!
-//! For example, A and B bootstrap while C is down. Entry 2 names the directories of A and B, and
-//! leaves C's record open. When C connects, it gets the log, but its votes and acknowledgements are
-//! dropped. The leader then appends an entry that names C's directory, and from then on C counts.
+//! By default, the first election waits until every initial voter has connected once. With
+//! `Builder::found_with_all(false)` a majority is enough. For example, A and B then bootstrap while
+//! C is down. Entry 2 names the directories of A and B, and leaves C's record open. When C
+//! connects, it gets the log, but its votes and acknowledgements are dropped. The leader then
+//! appends an entry that names C's directory, and from then on C counts.
 //!
 //! A restored group draws no id, because it has derived its id from the backup. A group with
 //! commands from a release without voter records also keeps its id, and gets its records once all

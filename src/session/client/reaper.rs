@@ -16,7 +16,7 @@
 //! | has a definite refusal of its first attempt | at once | starts again with a new number |
 //! | was not sent | after the grace period | starts again with a new number |
 //! | has a first attempt with no answer, or with an unknown outcome | after two probe intervals, by when a polled future would have begun its retries | returns the reply if it gets one, and otherwise may return `Unknown` |
-//! | is retried in the background | never to the reaper: the retries release the number when they end | returns the outcome of the retries |
+//! | is retried in the background | when its retries end; the reaper leaves the command alone | returns the outcome of the retries |
 //!
 //! The *grace period* starts at one check. It doubles whenever a future that was only slow finds
 //! its number gone, so that futures on a busy executor do not lose their numbers again and again.
