@@ -470,6 +470,25 @@ impl Membership {
         let longer = MembershipError::Malformed("it is longer than its file allows");
         Self::decode(bytes.get(..len).ok_or(longer)?)
     }
+
+    /// [`read`](Self::read) for the file `peers`, whose members have no addresses.
+    ///
+    /// Releases up to 0.2.0 recorded a faulty peer even if its id had more than 32 bits. Such a
+    /// peer cannot connect, so it is left out. The members are sorted by id, so it comes last.
+    pub(crate) fn read_peers(bytes: &[u8], len: usize) -> Result<Self, MembershipError> {
+        let Some((head, members)) = bytes.get(..len).and_then(|it| it.split_at_checked(HEAD))
+        else {
+            return Self::read(bytes, len);
+        };
+        if members.len() != FIXED * usize::from(u16_at(head, 4)) {
+            return Self::read(bytes, len);
+        }
+        let (members, _) = members.as_chunks::<FIXED>();
+        let count = members.partition_point(|member| node_id_at(member, 0).is_ok());
+        let mut kept = bytes[..HEAD + FIXED * count].to_vec();
+        kept[4..6].copy_from_slice(&(count as u16).to_le_bytes());
+        Self::decode(&kept)
+    }
 }
 
 /// `1 (n1:7100), 2 (n2:7100, learner)`
@@ -519,6 +538,26 @@ mod tests {
         let mut joint = Membership::new(HistoryId(0xF0), 17, members).expect("valid");
         joint.joint = true;
         joint
+    }
+
+    #[test]
+    fn a_recorded_peer_with_a_wide_id_is_left_out() {
+        let peers = |ids: &[u32]| {
+            let peer = |id: &u32| Member {
+                id: NodeId(*id),
+                incarnation: Incarnation(0xA1),
+                ..Member::default()
+            };
+            Membership::new(HistoryId(0xF0), 0, ids.iter().map(peer).collect()).expect("valid")
+        };
+        let mut bytes = peers(&[2, 3]).encode();
+        assert_eq!(
+            Membership::read_peers(&bytes, bytes.len()),
+            Ok(peers(&[2, 3]))
+        );
+        bytes[HEAD + FIXED + 4] = 1; // The second id becomes 2^32 + 3.
+        assert!(Membership::read(&bytes, bytes.len()).is_err());
+        assert_eq!(Membership::read_peers(&bytes, bytes.len()), Ok(peers(&[2])));
     }
 
     #[test]

@@ -299,7 +299,7 @@ fn encode(known: &Membership, level: u8, ancestors: &[HistoryId]) -> [u8; COPY_L
 }
 
 fn decode(bytes: &[u8; COPY_LEN]) -> Result<Fields, MembershipError> {
-    let known = Membership::read(&bytes[HEAD..], u16_at(bytes, 14).into())?;
+    let known = Membership::read_peers(&bytes[HEAD..], u16_at(bytes, 14).into())?;
     let ancestors = (0..MAX_ANCESTORS).map(|at| HistoryId(u64_at(bytes, ANCESTORS_AT + 8 * at)));
     let ancestors = ancestors.take_while(|it| it.is_some()).collect();
     Ok((known, bytes[COPY_LEN - 1], ancestors))

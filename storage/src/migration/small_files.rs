@@ -63,14 +63,15 @@ fn convert_meta<D: Dir>(dir: &D) -> Result<(), StorageError> {
 fn convert_peers<D: Dir>(dir: &D) -> Result<(), StorageError> {
     let decode = |bytes: &[u8; COPY_LEN]| {
         let pairs = bytes[PAIRS_AT..].as_chunks::<16>().0.iter();
-        let peers = pairs.take(u16_at(bytes, 14).into()).map(|pair| {
-            node_id_at(pair, 0).map(|id| Member {
+        let peers = pairs.take(u16_at(bytes, 14).into()).filter_map(|pair| {
+            // A peer whose id has more than 32 bits cannot connect.
+            node_id_at(pair, 0).ok().map(|id| Member {
                 id,
                 incarnation: Incarnation(u64_at(pair, 8)),
                 ..Member::default()
             })
         });
-        Membership::new(HistoryId::NONE, 0, peers.collect::<Result<_, _>>()?)
+        Membership::new(HistoryId::NONE, 0, peers.collect())
     };
     let (peers, _) = small_file::read_copies(dir, PEERS_NAME, (PEERS_MAGIC, 1), decode)?;
     let (peers, mut copy) = (peers.encode(), [0; COPY_LEN]);
