@@ -87,7 +87,7 @@ impl std::fmt::Debug for Options {
             .field("sync", &self.sync)
             .field("flush", &self.flush)
             .field("snapshot_chunk_bytes", &self.snapshot_chunk_bytes)
-            .field("founding", &self.initial_membership)
+            .field("initial_membership", &self.initial_membership)
             .field("accept_data_loss", &self.accept_data_loss)
             .field("replaces", &self.replaces)
             .field("machine", &self.machine)

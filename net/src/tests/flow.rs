@@ -261,7 +261,7 @@ fn queued_frames_are_dropped_with_the_connection() {
     });
     assert_eq!(std::sync::Arc::strong_count(&kept), 1, "they are dropped");
     assert!(
-        delivered.len() == 1 && delivered[0].starts_with("Down { peer: 2,"),
+        delivered.len() == 1 && delivered[0].starts_with("Down { peer: NodeId(2),"),
         "{delivered:?}"
     );
 }
