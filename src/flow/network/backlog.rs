@@ -352,7 +352,7 @@ mod tests {
             .waiting_small
             .iter()
             .filter(|slot| slot.from != NodeId(5));
-        let kept: Vec<_> = others.map(|slot| (slot.from, slot.event)).collect();
+        let kept: Vec<_> = others.map(|slot| (slot.from.0, slot.event)).collect();
         let expected = [&once[..], &reconnection(0)].concat();
         assert_eq!(format!("{kept:?}"), format!("{expected:?}"));
     }
