@@ -87,16 +87,17 @@ fn a_log_that_cannot_be_flushed_fails_alone() {
         // A pipe cannot be flushed.
         let (_, pipe) = std::io::pipe().expect("a pipe");
         let pipe = std::fs::File::from(std::os::fd::OwnedFd::from(pipe));
+        let path = format!("{}/bad/pipe", dir.path().display());
         bad.log
             .to_flush
-            .push(JournaledFile::for_test(DiskFile::for_test(pipe, "a pipe")));
+            .push(JournaledFile::for_test(DiskFile::for_test(pipe, &path)));
         for member in [&mut bad, &mut good] {
             member.log.append_some(1, 1, 10);
             member.log.start_flush().expect("begun");
         }
         turn_until(&env, || bad.calls() == 1 && good.calls() == 1);
         let error = bad.log.poll_flush().expect_err("it fails").to_string();
-        assert!(error.contains("cannot flush a pipe"), "{error}");
+        assert!(error.contains(&format!("cannot flush {path}")), "{error}");
         assert_eq!(good.log.poll_flush().expect("flushed"), FlushState::Done);
         for _ in 0..3 {
             good.log.append_some(1, 1, 10);
