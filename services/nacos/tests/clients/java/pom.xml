@@ -6,6 +6,7 @@
   <artifactId>nacos-clients</artifactId>
   <version>1</version>
   <profiles>
+    <!-- The clients 1.x and 2.x are old on purpose, and keep the SLF4J of their time. -->
     <profile>
       <id>client</id>
       <dependencies>
@@ -22,13 +23,36 @@
       </dependencies>
     </profile>
     <profile>
+      <id>client-3</id>
+      <dependencies>
+        <dependency>
+          <groupId>com.alibaba.nacos</groupId>
+          <artifactId>nacos-client</artifactId>
+          <version>${library}</version>
+          <exclusions>
+            <!-- Maven does not find version 3.3.1 of this adapter, and the steps do not use Logback. -->
+            <exclusion>
+              <groupId>com.alibaba.nacos</groupId>
+              <artifactId>nacos-logback-adapter-12</artifactId>
+            </exclusion>
+          </exclusions>
+        </dependency>
+        <dependency>
+          <groupId>org.slf4j</groupId>
+          <artifactId>slf4j-nop</artifactId>
+          <version>2.0.20</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <!-- The Spring Cloud of Spring Cloud Alibaba 2025.1 accepts only Spring Boot 4.0. -->
+    <profile>
       <id>spring</id>
       <dependencyManagement>
         <dependencies>
           <dependency>
             <groupId>org.springframework.boot</groupId>
             <artifactId>spring-boot-dependencies</artifactId>
-            <version>4.0.10</version>
+            <version>4.0.11</version>
             <type>pom</type>
             <scope>import</scope>
           </dependency>
@@ -38,7 +62,7 @@
         <dependency>
           <groupId>org.springframework.boot</groupId>
           <artifactId>spring-boot-starter-webmvc</artifactId>
-          <version>4.0.10</version>
+          <version>4.0.11</version>
         </dependency>
         <dependency>
           <groupId>com.alibaba.cloud</groupId>
@@ -61,6 +85,7 @@
           <version>${library}</version>
         </dependency>
         <dependency>
+          <!-- The client 2.x is old on purpose. -->
           <groupId>com.alibaba.nacos</groupId>
           <artifactId>nacos-client</artifactId>
           <version>2.5.1</version>
@@ -68,7 +93,7 @@
         <dependency>
           <groupId>org.slf4j</groupId>
           <artifactId>slf4j-nop</artifactId>
-          <version>1.7.36</version>
+          <version>2.0.20</version>
         </dependency>
       </dependencies>
     </profile>
