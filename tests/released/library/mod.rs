@@ -526,15 +526,21 @@ fn a_directory_with_the_file_snapshots_opens_and_takes_checkpoints() {
 
 #[test]
 fn the_tool_restores_a_stored_backup_of_all_groups() {
-    with_case("d4346154", "groups", |mut case, dir| {
-        let restored = tempfile::tempdir().expect("a temporary directory");
-        run(Build::current()
-            .command("ringraft")
-            .args(["restore", "--all", "--id", "1", "--cluster", &case.cluster])
-            .arg(format!("--members=1={}", case.member(1).addr))
-            .args([dir.join(BACKUP_OF_ALL), restored.path().join("1")]));
-        case.read_restored(restored.path());
-    });
+    // From 0.2.0 on, a backup that was made from the directory of one host says that it is partial.
+    let partial = Release::since("fca85111");
+    for release in Release::since("d4346154") {
+        let is_partial = partial.iter().any(|it| it.commit == release.commit);
+        with_case_of(release, "groups", |mut case, dir| {
+            let restored = tempfile::tempdir().expect("a temporary directory");
+            run(Build::current()
+                .command("ringraft")
+                .args(["restore", "--all", "--id", "1", "--cluster", &case.cluster])
+                .args(is_partial.then_some("--partial"))
+                .arg(format!("--members=1={}", case.member(1).addr))
+                .args([dir.join(BACKUP_OF_ALL), restored.path().join("1")]));
+            case.read_restored(restored.path());
+        });
+    }
 }
 
 #[test]
