@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 use std::fs::{self, File as SystemFile};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 
@@ -246,16 +246,26 @@ fn many_logs_need_few_descriptors() {
         opened.expect("it opens").0
     };
     let mut logs: Vec<_> = (0..LOGS).map(open).collect();
-    let open_files = |group| open_files(&path(group)).len();
-    assert!((0..LOGS).all(|group| open_files(group) <= 2));
+    // The logs may hold every descriptor, so the count opens no directory.
+    let most_open_files = || {
+        let links = (0..limit).filter_map(|fd| fs::read_link(format!("/proc/self/fd/{fd}")).ok());
+        let files = Vec::from_iter(links);
+        let count_in = |dir: PathBuf| {
+            let is_inside = |file: &&PathBuf| file.starts_with(&dir) && **file != dir;
+            files.iter().filter(is_inside).count()
+        };
+        (0..LOGS).map(path).map(count_in).max().expect("a log")
+    };
+    let most = most_open_files();
+    assert!((1..=2).contains(&most), "{most}");
     // All of them write beyond their first segment, which takes more for the moment.
     for log in &mut logs {
         log.append_some(30, 1, 500);
         log.flush();
     }
     assert!(logs.iter().all(|log| log.segments.len() == 2));
-    let most = (0..LOGS).map(open_files).max();
-    assert!(most <= Some(3), "{most:?}");
+    let most = most_open_files();
+    assert!(most <= 3, "{most}");
 }
 
 #[test]
