@@ -57,8 +57,8 @@ struct Args {
     /// Requests that a client sends at once, at most
     #[arg(long, default_value_t = 30)]
     at_once: usize,
-    /// The other server is ZooKeeper 3.9: its events have a zxid, and its `exists` needs the right
-    /// to read
+    /// The other server is ZooKeeper 3.9 or later: its events have a zxid, and its `exists` needs
+    /// the right to read
     #[arg(long)]
     theirs_is_3_9: bool,
     /// Both servers have the same nodes, and are in read-only mode. Their zxids and
