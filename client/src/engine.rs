@@ -178,7 +178,7 @@ impl<T> Engine<T> {
     }
 
     pub(crate) fn node(&self) -> Option<u32> {
-        Some(self.link.as_ref()?.status?.node)
+        Some(self.link.as_ref()?.status?.node.0)
     }
 
     pub(crate) fn session(&self) -> Option<u64> {

@@ -33,6 +33,7 @@ use std::{io, mem};
 
 use net::channel::{ChannelError, Registry, Terms};
 use net::{ClusterUid, UsedUids};
+use ringraft_session::RandomHalf;
 use ringraft_session::wire::{Role, Status};
 
 use crate::connection::{self, Connection};
@@ -86,7 +87,7 @@ struct Uids {
 struct Descent {
     uid: ClusterUid,
     generation: u16,
-    random_half: u32,
+    random_half: RandomHalf,
 }
 
 struct Address {
@@ -407,7 +408,7 @@ impl Finder {
         };
         // An empty node proves nothing. It does not count as a node of the client's cluster, since
         // that would keep the client from its last resort.
-        if status.uid == 0 && random_half == 0 {
+        if status.uid == 0 && random_half.is_none() {
             return Ok(());
         }
         // Every turn checks the connected node, so the usual case must not take the lock.
@@ -430,7 +431,7 @@ impl Finder {
             return refuse(format!("a group has another history under its uid {uid}"));
         }
         let is_own = match self.descent {
-            Some(known) if random_half == 0 || has(known.uid) => true,
+            Some(known) if random_half.is_none() || has(known.uid) => true,
             Some(known) if known.generation == generation && known.random_half != random_half => {
                 if uid.anchor().is_some() && !has(uids.first) {
                     uids.foreign.push(uid);
@@ -458,7 +459,7 @@ impl Finder {
             }
         }
         let is_outdated = self.descent.is_some_and(|it| generation < it.generation);
-        if (is_used || has(uids.first)) && random_half != 0 && !is_outdated {
+        if (is_used || has(uids.first)) && random_half.is_some() && !is_outdated {
             self.descent = Some(descent);
         }
         Ok(())
@@ -592,7 +593,7 @@ mod tests {
         Status {
             group,
             uid: ClusterUid::new(anchor, 1234).0,
-            random_half,
+            random_half: RandomHalf(random_half),
             ..LEADER
         }
     }

@@ -15,7 +15,7 @@ use ringraft_session::wire::{
     self, Call, Claim, Commands, Consistency, FeedEvent, Fetch, GroupNumber, Outcome, Response,
     Role, Status,
 };
-use ringraft_session::{Position, Request};
+use ringraft_session::{NodeId, Position, RandomHalf, Request};
 
 pub(super) fn check(data: &[u8]) {
     if let Some((&kind, body)) = data.split_first()
@@ -136,14 +136,14 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let status = Status {
         cluster: 77,
         group: 0,
-        node: 2,
+        node: NodeId(2),
         max_in_flight: 4096,
         max_request_bytes: 1 << 20,
         role: Role::Leader,
         has_sessions: true,
         generation: 1,
         uid: 0,
-        random_half: 0,
+        random_half: RandomHalf::NONE,
     };
     let response = Response {
         is_call: false,

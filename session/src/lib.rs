@@ -74,6 +74,7 @@ mod lease;
 mod limits;
 mod node_id;
 mod position;
+mod random_half;
 mod request;
 mod tracker;
 #[doc(hidden)]
@@ -88,6 +89,8 @@ pub use node_id::NodeId;
 #[doc(hidden)]
 pub use position::PositionParts;
 pub use position::{Position, PositionError};
+#[doc(hidden)]
+pub use random_half::RandomHalf;
 pub use request::{NUMBERED_BYTES, Request, Sequence};
 pub use tracker::SequenceTracker;
 

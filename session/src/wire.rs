@@ -6,7 +6,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::node_id::NodeId;
 use crate::position::Position;
+use crate::random_half::RandomHalf;
 
 /// The version of these messages. Both sides refuse an earlier one: the releases before 0.2.0 speak
 /// the versions 1 to 3.
@@ -336,7 +338,7 @@ pub enum Role {
 pub struct Status {
     pub cluster: u64,
     pub group: u32,
-    pub node: u32,
+    pub node: NodeId,
     /// The most commands that a stream has in flight; at least 1.
     pub max_in_flight: u32,
     pub max_request_bytes: u32,
@@ -346,9 +348,8 @@ pub struct Status {
     pub generation: u16,
     /// The uid of a cluster of hosts; 0 without one.
     pub uid: u64,
-    /// The random half of the group's history id, which a restore changes; 0 while the node does
-    /// not know it.
-    pub random_half: u32,
+    /// The random half of the group's history id, which a restore changes.
+    pub random_half: RandomHalf,
 }
 
 impl Status {
@@ -356,7 +357,7 @@ impl Status {
         put_numbers(out, [self.cluster]);
         for number in [
             self.group,
-            self.node,
+            self.node.0,
             self.max_in_flight,
             self.max_request_bytes,
         ] {
@@ -366,9 +367,9 @@ impl Status {
         // The second byte is *takes claims*: every group with sessions takes them.
         out.extend_from_slice(&[self.has_sessions.into(); 2]);
         out.extend_from_slice(&self.generation.to_le_bytes());
-        if self.uid != 0 || self.random_half != 0 {
+        if self.uid != 0 || self.random_half.is_some() {
             put_numbers(out, [self.uid]);
-            out.extend_from_slice(&self.random_half.to_le_bytes());
+            out.extend_from_slice(&self.random_half.0.to_le_bytes());
         }
     }
 
@@ -377,7 +378,7 @@ impl Status {
         let mut status = Self {
             cluster: from.u64()?,
             group: from.u32()?,
-            node: from.u32()?,
+            node: NodeId(from.u32()?),
             max_in_flight: from.u32().filter(|count| *count > 0)?,
             max_request_bytes: from.u32()?,
             role: from.one_of(&[
@@ -389,11 +390,11 @@ impl Status {
             has_sessions: from.flag().filter(|it| from.flag() == Some(*it))?,
             generation: u16::from_le_bytes(from.array()?),
             uid: 0,
-            random_half: 0,
+            random_half: RandomHalf::NONE,
         };
         if !from.0.is_empty() {
             status.uid = from.u64()?;
-            status.random_half = from.u32().filter(|it| *it != 0 || status.uid != 0)?;
+            status.random_half = RandomHalf(from.u32().filter(|it| *it != 0 || status.uid != 0)?);
         }
         from.0.is_empty().then_some(status)
     }

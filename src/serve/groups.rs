@@ -69,7 +69,7 @@ impl Group {
             cluster: shared.network.cluster(),
             generation: shared.network.generation(),
             uid: self.uid.get().0,
-            random_half: shared.network.random_half().0,
+            random_half: shared.network.random_half(),
             ..self.status
         };
         self.renewed_us = now_us;
@@ -126,14 +126,14 @@ impl Groups {
             status: Status {
                 cluster: shared.network.cluster(),
                 group: shared.identity.group,
-                node: shared.identity.id.0,
+                node: shared.identity.id,
                 max_in_flight: max_in_flight as u32,
                 max_request_bytes: self.max_request_bytes as u32,
                 role: Role::OutOfService,
                 has_sessions,
                 generation: shared.network.generation(),
                 uid: self.uid.get().0,
-                random_half: shared.network.random_half().0,
+                random_half: shared.network.random_half(),
             },
             uid: self.uid.clone(),
             streams: BTreeSet::new(),

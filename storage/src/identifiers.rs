@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use ringraft_session::NodeId;
+use ringraft_session::{NodeId, RandomHalf};
 
 /// Identifies a *history*: the log of a group since its bootstrap, restore, or reset of the
 /// members. Nodes with different histories refuse each other, because their entries may differ even
@@ -96,15 +96,6 @@ impl HistoryId {
         mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
         Self(self.0.wrapping_add(mixed ^ mixed >> 31).max(1))
     }
-}
-
-/// The half of a [`HistoryId`] that tells two bootstraps with the same member list apart.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RandomHalf(pub u32);
-
-impl RandomHalf {
-    /// The node does not know the final id of its history yet.
-    pub const NONE: Self = Self(0);
 }
 
 /// Identifies the directory of a group on one node: a random number, drawn when the directory is

@@ -114,7 +114,7 @@ impl Network {
             .set_random_half(&self.writer, random_half);
         // A recreated group has a new random half, so it must not define the cluster's uid: other
         // hosts may have derived their uid from the group's first generation.
-        if random_half != RandomHalf::NONE && identity.generation == 0 {
+        if random_half.is_some() && identity.generation == 0 {
             link.set_random_half(self.announcement.group, random_half);
         }
     }

@@ -11,6 +11,7 @@ use test_support::wait::until;
 use crate::config::host::Flush;
 use crate::life_cycle::rules::{History, Place};
 use crate::node::Node;
+use crate::node::tests::untimed;
 use crate::raft::Message;
 use crate::state_machine::{Batch, StateMachine};
 use crate::types::{Member, NodeId};
@@ -38,6 +39,8 @@ impl StateMachine for Idle {
 /// Node 2, which dials node 1.
 struct Peer {
     net: Net<Vec<u8>>,
+    /// The clock of the peer stands still, so none of its timeouts expires.
+    now: Instant,
     group: u32,
     /// Node 1's announcement of the group.
     theirs: Option<Opening>,
@@ -62,7 +65,7 @@ impl Peer {
             }
         };
         let timeout = Some(Duration::from_millis(1));
-        let polled = self.net.poll(Instant::now(), timeout, &mut take);
+        let polled = self.net.poll(self.now, timeout, &mut take);
         polled.expect("the poll works");
     }
 
@@ -128,10 +131,12 @@ fn a_peer_below_the_oldest_level_is_refused_until_it_is_upgraded() {
     let [own, other] = listeners;
     let builder = Node::builder(NodeId(1), dir.path(), Vec::from_iter(members));
     let builder = builder.listener(own).flush(Flush::Never);
-    let node = builder.start(Idle).expect("it starts");
+    let node = untimed::group(untimed::host(builder)).start(Idle);
+    let node = node.expect("it starts");
     let config = net::Config::new(node.shared().network.cluster(), NodeId(2), 200);
     let mut peer = Peer {
         net: Net::new(config, other).expect("a network"),
+        now: Instant::now(),
         group: node.shared().identity.group,
         theirs: None,
         refusals: Vec::new(),

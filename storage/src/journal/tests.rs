@@ -769,7 +769,7 @@ fn errors_that_the_journal_survives_are_logged() {
 }
 
 #[test]
-fn backgbatch_work_does_without_the_lock_of_the_flushes() {
+fn background_work_does_without_the_lock_of_the_flushes() {
     let memory = Memory::new(1);
     let mut groups = open_all(&memory).expect("new logs");
     for _ in 0..4 {

@@ -325,7 +325,7 @@ fn an_idle_log_is_written_back_and_wakes_the_journal_again() {
 
 #[test]
 #[cfg_attr(not(feature = "io-uring"), ignore = "needs io_uring")]
-fn a_blocked_backgbatch_thread_leaves_few_segments_open() {
+fn a_blocked_background_thread_leaves_few_segments_open() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let Some((_env, mut log)) = busy_on_disk(root.path()) else {
         return;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringraft::ServeOptions;
 use ringraft_client::{Client, Error, Options};
 use ringraft_session::wire::{self, Commands, Outcome, Response, Role, Status};
+use ringraft_session::{NodeId, RandomHalf};
 
 use super::raw::{Raw, frame};
 use super::{Rig, count, outcome};
@@ -43,14 +44,14 @@ fn without_sessions_a_command_that_was_overtaken_is_not_repeated() {
     let status = Status {
         cluster: 1,
         group: 0,
-        node: 1,
+        node: NodeId(1),
         max_in_flight: 9,
         max_request_bytes: 99,
         role: Role::Leader,
         has_sessions: false,
         generation: 0,
         uid: 0,
-        random_half: 0,
+        random_half: RandomHalf::NONE,
     };
     node.send(&frame(wire::STATUS, |out| status.encode(out)));
     let mut answer = |answers: &[(u32, Outcome)]| {

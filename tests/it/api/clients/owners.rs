@@ -8,7 +8,7 @@ use ringraft::ServeOptions;
 use ringraft::session::{Session, SessionError, SessionLimits, Sessions};
 use ringraft_client::{Client, Consistency, Error, Options};
 use ringraft_session::wire::{self, Call, Claim, Commands, Outcome, Response, Role, Status};
-use ringraft_session::{Answer, Request};
+use ringraft_session::{Answer, NodeId, RandomHalf, Request};
 
 use super::bad_input::outcomes;
 use super::raw::{Raw, frame};
@@ -44,14 +44,14 @@ fn status() -> Vec<u8> {
     let status = Status {
         cluster: 1,
         group: 0,
-        node: 1,
+        node: NodeId(1),
         max_in_flight: 9,
         max_request_bytes: 99,
         role: Role::Leader,
         has_sessions: true,
         generation: 0,
         uid: 0,
-        random_half: 0,
+        random_half: RandomHalf::NONE,
     };
     frame(wire::STATUS, |out| status.encode(out))
 }

@@ -121,7 +121,7 @@ fn a_node_answers_the_documented_bytes_with_the_documented_bytes() {
         raw.send(&hello(4, 4));
         let [_, status] = [(); 2].map(|()| raw.next().expect("a frame"));
         let status = Status::decode(&status.body).expect("a status");
-        (status.random_half != 0).then_some(status.random_half)
+        status.random_half.is_some().then_some(status.random_half.0)
     });
     // The node's random half replaces the documented one, which ends a status.
     let with_random_half = |bytes: Vec<u8>| {
