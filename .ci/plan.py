@@ -1,11 +1,11 @@
 """The steps of the gate, their order, and the paths that call for each. `.ci/step` has their commands.
 
 To add a step, write a function `step_NAME` into `.ci/step`, and its place, job and paths into this
-file; list it in `LOCKING` if it builds. Steps in other lanes run concurrently, and print their
-output at the end. A step with a time limit needs full priority (`NICE`), since other lanes may get
-no CPU time for minutes. To build nothing twice, give every command of Cargo `--workspace`, and
-select with `--test NAME` or `--features PACKAGE/FEATURE`: `--package` gives the dependencies other
-features.
+file. A step that builds belongs in `BUILDS`, or after `LINTS`. Steps in other lanes run
+concurrently, and print their output at the end. A step with a time limit needs full priority
+(`NICE`), since other lanes may get no CPU time for minutes. To build nothing twice, give every
+command of Cargo `--workspace`, and select with `--test NAME` or `--features PACKAGE/FEATURE`:
+`--package` gives the dependencies other features.
 """
 
 from collections.abc import Iterable
@@ -33,12 +33,13 @@ class Step:
 
 
 BUILD = ("tools", "build")
-# These take Cargo's lock of `target/debug`, which the lane `debug` could hold for minutes.
-LOCKING = (
+# These take Cargo's lock of `target/debug`, which the lane `debug` could hold for minutes. So they
+# run before that lane builds, or after it has ended.
+BUILDS = (
     *("build", "tests-manual", "tests-counter", "tests-zookeeper", "tests-nacos"),
-    *("build-chaos", "storage-without-io-uring", "zookeeper-features", "demo", "core-test", "quick-test"),
+    *("build-chaos", "zookeeper-features"),
 )
-TESTS = (*LOCKING, "tests")
+LINTS = ("clippy", "rustdoc")
 
 STEPS = [
     Step("tools", "the tools of the gate, and the crates of others", ()),
@@ -47,10 +48,10 @@ STEPS = [
     Step("format", "the formatting of Rust", ()),
     Step("scripts", "the linters of other languages, and the width of comments"),
     Step("workflow", "the hosted workflow"),
-    Step("runners", "the tests of the gate and of the long proof"),
-    Step("alerts", "the dashboard's queries parse, and the alerts fire"),
     Step("dependencies", "lock files, licences, sources and known vulnerabilities"),
     Step("packages", "the archives of the published crates"),
+    Step("runners", "the tests of the gate and of the long proof"),
+    Step("alerts", "the dashboard's queries parse, and the alerts fire"),
     Step("seeds-clusters", "3,000 simulated clusters", BUILD, "seeds"),
     Step("loom", "lock-free code under loom", lane="other"),
     Step("seeds-operator", "500 simulated sites whose operator errs", BUILD, "other"),
@@ -60,23 +61,24 @@ STEPS = [
     Step("tests-zookeeper", "the tests that run the ZooKeeper server", BUILD, part_of="tests"),
     Step("tests-nacos", "the tests that run the Nacos server", BUILD, part_of="tests"),
     Step("build-chaos", "the program that injects faults", BUILD),
-    Step("storage-without-io-uring", "storage's tests, built without io_uring", after=BUILD),
     Step("zookeeper-features", "ZooKeeper with Kerberos and OpenSSL", BUILD),
-    Step("demo", "the README's first command", after=BUILD),
-    Step("core-test", "the Raft core, compiled alone", after=BUILD),
-    Step("quick-test", "the README's short test command", after=BUILD),
     Step("tests", "the README's full test command", BUILD),
     # While this runs, `tests` takes the lock and releases it.
-    Step("seeds-capacities", "200 simulated clusters with capacities", BUILD, "debug", after=LOCKING),
-    Step("clippy", "Clippy, with each set of features", lane="debug", after=LOCKING),
-    Step("rustdoc", "the documentation of the API", lane="debug", after=LOCKING),
-    Step("flush-thread", "the library's tests with the flush thread", BUILD),
-    Step("flush-thread-counter", "the counter's tests with the flush thread", BUILD),
-    Step("chaos", "faults on real processes", ("build-chaos",), "processes", after=TESTS),
-    Step("layouts", "a part of the tests in the other thread layouts", BUILD, "processes", after=TESTS),
-    Step("clients-redis", "the counter's demo, and Redis clients", BUILD),
-    Step("clients-zookeeper", "ZooKeeper's clients, and the comparison with 3.8", ("zookeeper-features",)),
-    Step("released-client", "the last release's client and documented programs", lane="processes", after=(*TESTS, "clippy", "rustdoc")),
+    Step("seeds-capacities", "200 simulated clusters with capacities", BUILD, "debug", after=BUILDS),
+    Step("clippy", "Clippy, with each set of features", lane="debug", after=BUILDS),
+    Step("rustdoc", "the documentation of the API", lane="debug", after=BUILDS),
+    # Real nodes mostly wait for timeouts and flushes, so a second lane of them runs beside `tests`.
+    Step("chaos", "faults on real processes", ("build-chaos",), "processes", after=BUILDS),
+    Step("flush-thread", "the library's tests with the flush thread", BUILD, "processes", after=BUILDS),
+    Step("layouts", "a part of the tests in the other thread layouts", BUILD, "processes", after=BUILDS),
+    Step("flush-thread-counter", "the counter's tests with the flush thread", BUILD, "processes", after=BUILDS),
+    Step("clients-redis", "the counter's demo, and Redis clients", BUILD, "processes"),
+    Step("clients-zookeeper", "ZooKeeper's clients, and the comparison with 3.8", ("zookeeper-features",), "processes"),
+    Step("storage-without-io-uring", "storage's tests, built without io_uring", lane="processes", after=(*BUILDS, *LINTS)),
+    Step("demo", "the README's first command", lane="processes", after=(*BUILDS, *LINTS)),
+    Step("core-test", "the Raft core, compiled alone", lane="processes", after=(*BUILDS, *LINTS)),
+    Step("quick-test", "the README's short test command", lane="processes", after=(*BUILDS, *LINTS)),
+    Step("released-client", "the last release's client and documented programs", lane="processes", after=(*BUILDS, *LINTS, "tests")),
 ]
 
 ALL = [step.name for step in STEPS]
