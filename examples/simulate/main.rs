@@ -26,6 +26,9 @@ use ringraft::sim::{self, Report};
 
 use options::Options;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let options = Options::parse();
     let passed = match options.seed {
