@@ -98,6 +98,9 @@ pub struct Options {
     pub groups: Option<usize>,
     /// Whether an operator changes the members of each group; drawn from the seed if not given.
     pub operator: Option<bool>,
+    /// Whether an operator repairs what a group cannot repair by itself, once the faults have
+    /// ended. If not given, it does for three seeds in four.
+    pub final_repairs: Option<bool>,
     /// Runs a site whose operator edits lists, wipes directories and returns old volumes, instead
     /// of the usual cluster. `groups` and `operator` have no effect then. Default: false.
     pub erring_operator: bool,
@@ -119,6 +122,7 @@ impl Options {
             steps: None,
             groups: None,
             operator: None,
+            final_repairs: None,
             erring_operator: false,
             capacities: false,
             many_groups: false,

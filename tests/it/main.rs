@@ -25,6 +25,7 @@ mod mutants;
 #[cfg(target_os = "linux")]
 mod scaling;
 mod seed_search;
+mod seeds;
 mod sqlite;
 mod tidy;
 mod transitions;

@@ -34,8 +34,6 @@ mod promises;
 mod server;
 mod slowness;
 mod space;
-#[cfg(test)]
-mod tests;
 
 use std::time::Duration;
 

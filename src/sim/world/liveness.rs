@@ -35,7 +35,7 @@ use crate::status::Role;
 use crate::types::NodeId;
 
 /// The check of liveness in a run without final repairs. Each group is one occasion.
-pub(crate) const RECOVERS_ALONE: &str = "a group recovers without an operator";
+const RECOVERS_ALONE: &str = "a group recovers without an operator";
 
 impl World<'_> {
     /// Requires of each group that a leader exists, old requests end, a new one succeeds, and all

@@ -95,8 +95,8 @@ impl<'a> World<'a> {
             }
         }
         plan.draw_drivers(&mut Rng::new(!options.seed).fork());
-        // One seed in four. A draw would give every seed another run.
-        plan.has_final_repairs = options.seed % 4 != 3;
+        // A draw would give every seed another run.
+        plan.has_final_repairs = options.final_repairs.unwrap_or(options.seed % 4 != 3);
         Self::of(plan, &mut rng, listener)
     }
 

@@ -21,8 +21,6 @@ mod schedule;
 mod shortage;
 mod slow_host;
 mod stall;
-#[cfg(test)]
-mod tests;
 pub(super) mod threads;
 mod volume;
 

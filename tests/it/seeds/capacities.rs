@@ -1,23 +1,15 @@
-//! Seeds that have found faults, for the ordinary test suite.
+//! Seeds of clusters with capacities that have found faults.
 
-use crate::sim::{Options, Report, run, run_traced};
+use ringraft::sim::{Options, Report, run};
 
 fn options(seed: u64) -> Options {
-    Options {
-        capacities: true,
-        ..Options::new(seed)
-    }
+    let mut options = Options::new(seed);
+    options.capacities = true;
+    options
 }
 
-/// Runs a seed whose trace must contain these texts, so that it stays the case that its test names.
 fn passes(seed: u64, texts: &[&str]) -> Report {
-    let mut trace = String::new();
-    let report = run_traced(&options(seed), &mut |line| trace.extend([line, "\n"]));
-    assert_eq!(report.failure, None, "seed {seed}:\n{trace}");
-    for text in texts {
-        assert!(trace.contains(text), "seed {seed} lacks `{text}`:\n{trace}");
-    }
-    report
+    super::passes(&options(seed), texts)
 }
 
 #[test]
