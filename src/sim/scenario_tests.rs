@@ -2,6 +2,8 @@
 //! the polls.
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -200,6 +202,58 @@ fn the_alarm_of_a_failed_snapshot_ends_by_a_retry_and_not_by_a_received_one() {
     cluster.run_for(30 * SECOND);
     let status = node.status().snapshot;
     assert_eq!((status.taken, status.error), (1, None));
+}
+
+/// A machine whose captured states fail while the flag is set. It counts them.
+#[derive(Clone, Default)]
+struct Failing {
+    fails: Arc<AtomicBool>,
+    captures: Arc<AtomicU32>,
+}
+
+impl StateMachine for Failing {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        Stateless::default().apply(batch)
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn snapshot(&mut self) -> io::Result<CapturedState> {
+        self.captures.fetch_add(1, Relaxed);
+        if self.fails.load(Relaxed) {
+            Ok(Box::new(|_| Err(io::Error::other("it does not decode"))))
+        } else {
+            Ok(Box::new(|_| Ok(())))
+        }
+    }
+}
+
+#[test]
+fn snapshots_that_keep_failing_back_off_under_load() {
+    let machine = Failing::default();
+    machine.fails.store(true, Relaxed);
+    let shared = machine.clone();
+    let options = |node: Builder| node.snapshot_every_entries(1);
+    let mut cluster = TestCluster::configured(1, 1, move || shared.clone(), options);
+    let leader = cluster.leader();
+    for _ in 0..100 {
+        write(&mut cluster, leader);
+        cluster.run_for(SECOND / 2);
+    }
+    // Two at once, and the others after 1, 2, 4, 8 and 16 seconds.
+    assert_eq!(machine.captures.load(Relaxed), 7);
+    let status = cluster.node(leader).status();
+    assert_eq!((status.first, status.snapshot.index), (1, None));
+    assert!(status.snapshot.error.unwrap().contains("does not decode"));
+
+    // The pause of 32 seconds ends without another command.
+    machine.fails.store(false, Relaxed);
+    cluster.run_for(15 * SECOND);
+    let status = cluster.node(leader).status().snapshot;
+    assert_eq!((status.taken, status.error), (1, None));
+    write(&mut cluster, leader);
+    cluster.run_for(SECOND / 2);
+    assert_eq!(cluster.node(leader).status().snapshot.taken, 2);
 }
 
 #[test]

@@ -19,6 +19,8 @@ pub(crate) struct SnapshotTrigger {
     /// Everything up to this index is in a snapshot, or captured for a snapshot.
     last: Index,
     due_us: u64,
+    /// A snapshot is due, but has to wait until this time; otherwise 0.
+    postponed_us: u64,
     /// How early the next snapshot by bytes or entries is due, in parts of its interval.
     lead: u16,
     random_lead: u16,
@@ -40,6 +42,7 @@ impl SnapshotTrigger {
             bytes: 0,
             last,
             due_us: now_us + random.checked_rem(every_us).unwrap_or(0),
+            postponed_us: 0,
             lead: 0,
             random_lead: random as u16 / 2,
             is_disabled: false,
@@ -81,10 +84,16 @@ impl SnapshotTrigger {
     /// The state was captured, or replaced by a snapshot, at `index`.
     pub(crate) fn captured(&mut self, index: Index, now_us: u64) {
         self.last = index;
+        self.postponed_us = 0;
         self.lead = 0;
         self.bytes = 0;
         self.is_urgent = false;
         self.due_us = now_us.saturating_add(self.every_us);
+    }
+
+    /// Lets the snapshot that is due wait until this time.
+    pub(crate) fn postpone(&mut self, until_us: u64) {
+        self.postponed_us = until_us;
     }
 
     /// The newest snapshot is a copy of a state on disk. Each start would verify the whole copy, so
@@ -109,7 +118,7 @@ impl SnapshotTrigger {
     }
 
     pub(crate) fn is_due(&self, applied: Index, now_us: u64) -> bool {
-        if self.is_disabled || !self.has_new_entries(applied) {
+        if self.is_disabled || !self.has_new_entries(applied) || now_us < self.postponed_us {
             return false;
         }
         let by_bytes = self.has_reached(self.bytes, self.every_bytes);
@@ -120,7 +129,11 @@ impl SnapshotTrigger {
 
     /// When a snapshot is due by time alone.
     pub(crate) fn deadline_us(&self, applied: Index) -> u64 {
-        if self.every_us > 0 && !self.is_disabled && self.has_new_entries(applied) {
+        if self.is_disabled || !self.has_new_entries(applied) {
+            u64::MAX
+        } else if self.postponed_us > 0 {
+            self.postponed_us
+        } else if self.every_us > 0 {
             self.due_us
         } else {
             u64::MAX

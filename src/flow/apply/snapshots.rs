@@ -164,7 +164,14 @@ impl Snapshotter {
         if !can_capture(&shared.life_cycle, state, feed_records) {
             return Ok(work);
         }
-        let is_due = self.trigger.is_due(state.applied(), now_us) && !handoff.is_busy();
+        let mut is_due = self.trigger.is_due(state.applied(), now_us) && !handoff.is_busy();
+        if is_due
+            && let end_us = shared.report.failures.pause_end_us()
+            && now_us < end_us
+        {
+            self.trigger.postpone(end_us);
+            is_due = false;
+        }
         if is_due || handoff.is_wanted() {
             self.capture(shared, state, Purpose::Regular, now_us, None)?;
         } else if let Some(on_disk) = &mut self.on_disk

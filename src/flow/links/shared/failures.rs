@@ -10,6 +10,10 @@ use crate::util::sparse::Sparse;
 const RETRY_US: u64 = 30_000_000;
 /// A failed snapshot may cost as much as a whole one, so each in a row doubles the interval.
 const MAX_DOUBLINGS: u32 = 3;
+/// Under load, the next snapshot may be due as soon as one has failed. It waits this long after the
+/// second failure in a row, and twice as long after each further one, but not beyond the retry. So
+/// a short fault costs a short pause, and a lasting one does not keep a core busy.
+const FIRST_PAUSE_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
@@ -31,6 +35,9 @@ struct Failed {
     index: Index,
     text: String,
     retry_us: u64,
+    /// The end of the pause of the snapshots that become due.
+    pause_end_us: u64,
+    /// The failures in a row before this one.
     repeats: u32,
 }
 
@@ -46,11 +53,19 @@ impl Failures {
         };
         let mut all = self.0.lock();
         let before = all.iter().find(|failed| failed.work == work);
-        let repeats = before.map_or(0, |failed| MAX_DOUBLINGS.min(failed.repeats + 1));
+        let repeats = before.map_or(0, |failed| failed.repeats.saturating_add(1));
         let retry_us = match work {
-            Work::Take => now_us.saturating_add(RETRY_US << repeats),
+            Work::Take => now_us.saturating_add(RETRY_US << repeats.min(MAX_DOUBLINGS)),
             Work::Copy | Work::Remove => now_us + RETRY_US,
             Work::Receive | Work::Send => u64::MAX,
+        };
+        let pause_end_us = match repeats.checked_sub(1) {
+            // A state on disk without snapshots still needs its checkpoints.
+            Some(doublings) if retry_us < u64::MAX => {
+                let pause_us = FIRST_PAUSE_US.saturating_mul(2u64.saturating_pow(doublings));
+                now_us.saturating_add(pause_us).min(retry_us)
+            }
+            _ => 0,
         };
         all.retain(|failed| failed.work != work);
         all.push(Failed {
@@ -58,6 +73,7 @@ impl Failures {
             index,
             text,
             retry_us,
+            pause_end_us,
             repeats,
         });
     }
@@ -78,6 +94,13 @@ impl Failures {
     pub(crate) fn retry_us(&self) -> u64 {
         let times = self.0.lock().iter().map(|failed| failed.retry_us).min();
         times.unwrap_or(u64::MAX)
+    }
+
+    /// The time until which a snapshot that is due has to wait, since the last ones have failed.
+    pub(crate) fn pause_end_us(&self) -> u64 {
+        let all = self.0.lock();
+        let failed = all.iter().find(|failed| failed.work == Work::Take);
+        failed.map_or(0, |failed| failed.pause_end_us)
     }
 
     /// Whether this work is to be repeated now.
@@ -103,6 +126,22 @@ impl Failures {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pause_doubles_up_to_the_retry_and_ends_with_a_success() {
+        let failures = Failures::default();
+        let pauses = Vec::from_iter((0..100).map(|_| {
+            failures.add(Work::Take, 7, &"it does not decode", 0);
+            failures.pause_end_us() / 1_000_000
+        }));
+        assert_eq!(pauses[..10], [0, 1, 2, 4, 8, 16, 32, 64, 128, 240]);
+        assert_eq!(pauses[99], 240);
+        failures.end(Work::Take);
+        for _ in 0..3 {
+            assert_eq!(failures.pause_end_us(), 0);
+            failures.add_unsupported(7, &"it has no snapshots");
+        }
+    }
 
     #[test]
     fn a_failure_ends_only_by_its_own_kind_of_work() {
