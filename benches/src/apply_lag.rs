@@ -5,7 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringraft::{Batch, CapturedState, StateMachine};
+use ringraft::machine::Wrapper;
+use ringraft::{Batch, StateMachine};
 
 use crate::count::Count;
 use crate::load::Load;
@@ -84,7 +85,17 @@ impl ApplyLag {
     }
 }
 
-impl StateMachine for TimedCount {
+impl Wrapper for TimedCount {
+    type Inner = Count;
+
+    fn inner(&self) -> &Count {
+        &self.count
+    }
+
+    fn inner_mut(&mut self) -> &mut Count {
+        &mut self.count
+    }
+
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
         self.count.apply(batch)?;
         self.applies.lock().expect("no panic")[self.at] = LastApply {
@@ -92,17 +103,5 @@ impl StateMachine for TimedCount {
             time: Instant::now(),
         };
         Ok(())
-    }
-
-    fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
-        self.count.query(query, reply);
-    }
-
-    fn snapshot(&mut self) -> io::Result<CapturedState> {
-        self.count.snapshot()
-    }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.count.restore(from)
     }
 }

@@ -190,7 +190,7 @@ impl Node {
     /// of their batch: always if the state machine implements
     /// [`publish_view`](crate::StateMachine::publish_view) or
     /// [saves changes](crate::machine::DurableState::save_changes), and otherwise from the first
-    /// call on.
+    /// call on. After a restart, the view is older until the node has replayed its log.
     ///
     /// `None` while a batch from before that first call has answered some commands and still runs,
     /// while the state is replaced by a snapshot or is ahead of the log, and on a node that stops

@@ -7,7 +7,7 @@ use storage::{Membership, SnapshotMeta};
 use crate::runtime::group::service::check_name;
 use crate::state_machine::preamble::Preamble;
 use crate::state_machine::timers::Timers;
-use crate::state_machine::{Checkpoint, EntryStamp, StateMachine, format_of};
+use crate::state_machine::{Checkpoint, EntryStamp, StateMachine, format_of, forwarding};
 use crate::types::{Index, Term};
 
 /// The highest index and term to begin with. A start takes an index above 2^60 for damage.
@@ -60,7 +60,8 @@ impl BackupOrigin {
 /// # Errors
 /// Those of the machine and of `to`; [`Unsupported`](io::ErrorKind::Unsupported) for a machine
 /// without snapshots; [`InvalidInput`](io::ErrorKind::InvalidInput) for an index or a term that is
-/// out of range, or an invalid name of the service. A restore refuses an incomplete file.
+/// out of range, an invalid name of the service, or a wrapper that a node would refuse. A restore
+/// refuses an incomplete file.
 pub fn write_backup(
     machine: &mut dyn StateMachine,
     origin: BackupOrigin,
@@ -76,6 +77,7 @@ pub fn write_backup(
         }
     }
     check_name(machine).map_err(|error| invalid(error.to_string()))?;
+    forwarding::check(machine).map_err(|error| invalid(error.to_string()))?;
     // Log time begins with the clocks of the initial members, and not with that of this machine.
     let time_us = 0;
     let version = machine.version_in_force();

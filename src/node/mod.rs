@@ -8,6 +8,7 @@ pub(crate) mod backup;
 pub(crate) mod events;
 pub(crate) mod import;
 mod sessions;
+pub(crate) mod stopped;
 mod submit;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -32,6 +33,7 @@ use crate::flow::links::handoff::Call;
 use crate::flow::links::rings::{Control, Ingress, ReadLevel};
 use crate::flow::links::shared::{Shared, Stop};
 use crate::node::events::Events;
+use crate::node::stopped::Stopped;
 use crate::node::watch::Watch;
 use crate::request::completion_queue::{CompletionQueue, QueueId};
 use crate::request::failure::Failure;
@@ -78,6 +80,10 @@ pub enum Consistency {
         max_lag: u64,
     },
     /// The state that this node has applied, of unknown age.
+    ///
+    /// After a restart, the read waits until the node has replayed its log. That needs a leader. If
+    /// none has committed the log within four election timeouts of the start (at most half the
+    /// proposal timeout), the read sees the older state with which the node has started.
     Stale,
     /// Like [`Linearizable`](Consistency::Linearizable), but the query becomes an entry in the log:
     /// the read costs a write instead of a confirmation, and is ordered after the commands that
@@ -814,6 +820,25 @@ impl Node {
     /// tests and demonstrations of failures.
     pub fn abort(&self) {
         let _ = self.inner.stop(Stop::Now);
+    }
+
+    /// Completes when the node has stopped, for any reason, and has answered all its requests. The
+    /// result is the fault, if one has stopped the node. Cancel safe, and any number of tasks may
+    /// wait. A thread blocks with [`Stopped::wait`].
+    ///
+    /// Call [`shutdown`](Node::shutdown) afterwards to reuse the directory or the address. While a
+    /// call of the state machine hangs, the node cannot stop; [`watch`](Node::watch) shows a fault
+    /// even then.
+    ///
+    /// ```no_run
+    /// # async fn f(node: ringraft::Node) -> Result<(), ringraft::error::Fault> {
+    /// if let Some(fault) = node.stopped().await {
+    ///     return Err(fault); // Exit, so that the supervisor restarts the process.
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn stopped(&self) -> Stopped {
+        Stopped::new(self.inner.shared.clone())
     }
 }
 

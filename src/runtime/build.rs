@@ -25,6 +25,7 @@ use crate::runtime::group::{Group, Handles, generation, service};
 use crate::runtime::layout::{self, Layout};
 use crate::runtime::threads::{self, HostParts, HostThreads};
 use crate::state_machine::call::at_start;
+use crate::state_machine::forwarding;
 use crate::state_machine::{StateMachine, format_of};
 
 /// The only group of a node that has its host for itself.
@@ -272,6 +273,7 @@ pub(crate) fn open_group(
     mut machine: Box<dyn StateMachine>,
 ) -> Result<Handles, StartError> {
     service::check_name(machine.as_ref())?;
+    let reached = forwarding::check(machine.as_ref())?;
     let mut config = config.clone();
     config.group = config.group.or_environment(std::env::var_os)?;
     let bootstraps = !config.group.members.is_empty() && !config.group.rejoin_with_empty_dir;
@@ -299,7 +301,7 @@ pub(crate) fn open_group(
         member.set_generation = Some(generation::setter(&host.directory()?, config.group.id));
     }
     let config = &with_stored_members(config, &recovered);
-    let state = restore_state(machine.as_mut(), &log, &recovered, config)?;
+    let state = restore_state(machine.as_mut(), reached, &log, &recovered, config)?;
     host.check()?;
     let context = Context {
         config,

@@ -99,6 +99,7 @@ use storage::lock::Mutex;
 
 use crate::state_machine::call::release;
 use crate::state_machine::changes::{Changes, damaged};
+use crate::state_machine::forwarding::{self, BuiltIn};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, CapturedState, End, Entry, Service, SessionEnd, StateMachine};
 use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState, Kind, Lend};
@@ -128,10 +129,11 @@ use table::{Admission, AnswerSlot, Table};
 /// peers refuse each other for the same reason. (Directories written by older versions lack the
 /// record.)
 ///
-/// Make `Sessions` the outermost state machine. If a wrapper of yours is around it, the node does
-/// not know that the group has sessions. The feed then shows the headers of requests,
-/// [`Node::serve`](crate::Node::serve) adds no headers, commands without a header are not refused,
-/// and sessions have no lease.
+/// A [`Wrapper`](crate::machine::Wrapper) may be inside `Sessions` or around it. A wrapper around
+/// it that implements [`StateMachine`] by hand hides the sessions from the node. The feed then shows
+/// the headers of requests, [`Node::serve`](crate::Node::serve) adds no headers, commands without a
+/// header are not refused, and sessions have no lease. The directory records such a group as one
+/// without sessions, so its wrapper cannot become a `Wrapper` later.
 ///
 /// The wrapped machine must answer session commands on every node, and the answer must depend only
 /// on the state and the command, because every node stores it for retries. [`Entry::local`] is
@@ -214,6 +216,7 @@ fn command(request: Request, rest: &[u8]) -> Vec<u8> {
 
 impl<S: StateMachine> StateMachine for Sessions<S> {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        BuiltIn::Sessions.admit_batch(self)?;
         let Some(log) = &mut self.redo_log else {
             return apply_filtered(&mut self.machine, &mut self.table, batch);
         };
@@ -273,6 +276,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 
     fn settings(&self) -> Vec<Vec<u8>> {
+        BuiltIn::Sessions.report(self);
         let mut all = vec![command(Request::SetLimits(self.configured), &[])];
         let inner = self.machine.settings();
         all.extend(inner.iter().map(|inner| command(Request::Plain, inner)));
@@ -288,10 +292,12 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 
     fn service(&self) -> Service {
+        BuiltIn::Sessions.report(self);
         self.machine.service()
     }
 
     fn newest_version(&self) -> u16 {
+        BuiltIn::Sessions.report(self);
         self.machine.newest_version()
     }
 
@@ -445,7 +451,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
                 self.finish_current();
                 return Ok(());
             }
-            self.end_sessions(machine);
+            self.end_sessions(machine)?;
             self.is_held = self.current.is_some();
         }
     }
@@ -465,7 +471,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
 
     /// Tells the wrapped machine and the feed's subscribers which sessions have ended at the
     /// current entry.
-    fn end_sessions(&mut self, machine: &mut dyn StateMachine) {
+    fn end_sessions(&mut self, machine: &mut dyn StateMachine) -> io::Result<()> {
         let (
             Entry {
                 index,
@@ -480,14 +486,16 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
         for session in self.table.ended.drain(..) {
             self.outer
                 .add_feed_record(FeedRecord::SessionEnded(session));
-            machine.end_session(&mut SessionEnd {
+            let mut end = SessionEnd {
                 session,
                 index,
                 term,
                 time_us,
                 batch: self.outer,
                 firing: &mut firing,
-            });
+                has_reached_app: false,
+            };
+            forwarding::end_session(machine, &mut end)?;
         }
         // The entry fires a timer, and `end_session` has just cancelled or moved that timer. So the
         // timer must not fire.
@@ -495,6 +503,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
             self.outer.add_feed_record(FeedRecord::Skipped);
             self.current = None;
         }
+        Ok(())
     }
 }
 

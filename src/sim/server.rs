@@ -35,7 +35,7 @@ use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::{self, SimDisk};
 use crate::sim::node::{Process, StartFailure, Started};
 use crate::sim::nodes::Replica;
-use crate::state_machine::{EntryStamp, StateMachine};
+use crate::state_machine::{EntryStamp, StateMachine, forwarding};
 use crate::util::clock::Clock;
 use crate::util::rate_limit::Budgets;
 
@@ -139,6 +139,7 @@ impl SimServer {
             mut machine,
             ..
         } = setup;
+        let reached = forwarding::check(machine.as_ref())?;
         let mut options = disk::options(config, setup.created_us);
         options.on_complete = setup.on_complete;
         let (id, node) = (config.group.id, config.host.id);
@@ -146,7 +147,7 @@ impl SimServer {
         let (log, recovered) = member_start::open_log(config, cluster, open)?;
         let housekeeping = machine.housekeeping();
         let member = MemberStart::read(config, cluster, &log, &recovered, housekeeping)?;
-        let mut state = restore_state(machine.as_mut(), &log, &recovered, config)?;
+        let mut state = restore_state(machine.as_mut(), reached, &log, &recovered, config)?;
         if let Some((_, stamp)) = setup.last_applied.filter(|it| it.0 == state.meta.index) {
             match state.gap.as_mut().and_then(Arc::get_mut) {
                 Some(gap) => gap.stamp = Some(stamp),

@@ -6,12 +6,14 @@ pub(crate) mod call;
 pub(crate) mod changes;
 mod checkpoint;
 pub(crate) mod election;
+pub(crate) mod forwarding;
 pub(crate) mod preamble;
 mod session_end;
 mod session_expiry;
 pub(crate) mod test_log;
 pub(crate) mod timers;
 pub(crate) mod version;
+pub(crate) mod wrapper;
 
 use std::any::TypeId;
 use std::cell::Cell;
@@ -33,6 +35,11 @@ thread_local! {
     static WITHOUT_VIEWS: Cell<Option<TypeId>> = const { Cell::new(None) };
 }
 
+/// Notes that the `publish_view` of `M` has done nothing.
+fn mark_without_views<M: ?Sized + 'static>() {
+    WITHOUT_VIEWS.set(Some(TypeId::of::<M>()));
+}
+
 /// The replicated state: a deterministic function of the commands and their order.
 ///
 /// The node calls one method at a time, on its apply thread; only the calls of a start and
@@ -47,6 +54,8 @@ thread_local! {
 /// [`Threads::Shared`](crate::options::Threads::Shared) and in a driven node. No method can wait
 /// for its own node: see
 /// [`ProposeError::WouldDeadlock`](crate::error::ProposeError::WouldDeadlock).
+///
+/// For a state machine around another one, implement [`Wrapper`](crate::machine::Wrapper) instead.
 ///
 /// # Commands that fail
 ///
@@ -87,14 +96,13 @@ pub trait StateMachine: Send + 'static {
     /// than the call.
     ///
     /// **A [`DurableState`] that commits here has to [save changes](DurableState::save_changes)**,
-    /// or a start applies the committed entries again. A wrapper has to forward the call. Default:
-    /// does nothing and delays no reply, which is right for a state that commits each batch
-    /// atomically.
+    /// or a start applies the committed entries again. Default: does nothing and delays no reply,
+    /// which is right for a state that commits each batch atomically.
     ///
     /// # Errors
     /// Stops the node, or prevents its start.
     fn publish_view(&mut self) -> io::Result<()> {
-        WITHOUT_VIEWS.set(Some(TypeId::of::<Self>()));
+        mark_without_views::<Self>();
         Ok(())
     }
 

@@ -22,6 +22,8 @@ pub struct SessionEnd<'a> {
     pub(crate) batch: &'a mut dyn Lend,
     /// The timer that this entry is about to fire.
     pub(crate) firing: &'a mut Option<u64>,
+    /// Set by a typed machine (`forwarding.rs`).
+    pub(crate) has_reached_app: bool,
 }
 
 impl SessionEnd<'_> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use storage::feed::{FeedRecord, FeedRecords};
 
 use crate::state_machine::changes::Span;
+use crate::state_machine::forwarding::{self, Reached};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::upgrade;
 use crate::state_machine::{Batch, End, Entry, EntryStamp, Lend, StateMachine};
@@ -49,6 +50,8 @@ pub struct TestLog {
     outputs: Vec<Vec<u8>>,
     /// The last entry whose changes the state machine has saved, if this log lets it save them.
     saved: Option<Index>,
+    /// For the check of wrappers at the first batch.
+    reached: Option<Reached>,
 }
 
 impl Default for TestLog {
@@ -62,6 +65,7 @@ impl Default for TestLog {
             timers: Timers::default(),
             outputs: Vec::new(),
             saved: None,
+            reached: None,
         }
     }
 }
@@ -76,7 +80,9 @@ impl TestLog {
     /// # Errors
     /// Where a node would not start, or would stop. Also if the state has stored entries already.
     pub fn start(machine: &mut impl StateMachine) -> io::Result<Self> {
+        let reached = forwarding::check(machine).map_err(|it| io::Error::other(it.to_string()))?;
         let (mut log, is_empty) = Self::load(machine)?;
+        log.reached = Some(reached);
         if !is_empty {
             return Err(io::Error::other(
                 "the state machine has stored entries, but a TestLog begins with entry 1: give it \
@@ -182,6 +188,7 @@ impl TestLog {
     ) -> io::Result<Vec<Vec<u8>>> {
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
+            let mut reached = self.reached.take();
             let mut rest = Commands {
                 log: self,
                 commands: &commands[replies.len()..],
@@ -189,7 +196,9 @@ impl TestLog {
                 ends: false,
                 timer,
             };
-            if let Err(error) = machine.apply(&mut Batch::lent(&mut rest)) {
+            if let Err(error) =
+                forwarding::apply(machine, &mut Batch::lent(&mut rest), &mut reached)
+            {
                 if replies.is_empty() || self.saved.is_some() || machine.durable().is_none() {
                     return Err(error);
                 }

@@ -23,6 +23,7 @@ pub(crate) fn check_effective_version(machine: &dyn StateMachine, expected: u16)
     }
     Err(io::Error::other(format!(
         "StateMachine::version_in_force is {found}, and has to be {expected}: begin with 0, set it \
-         in StateMachine::upgrade, and keep it in snapshots and in a state on disk"
+         in StateMachine::upgrade, and keep it in snapshots and in a state on disk. A wrapper has \
+         to forward both methods, as ringraft::machine::Wrapper does"
     )))
 }

@@ -125,7 +125,8 @@ impl<'a, A: App> Context<'a, A> {
     }
 
     /// A number that rises from entry to entry, also across a [restore](crate::Builder::restore):
-    /// the term in the upper 64 bits, and the index in the lower ones.
+    /// the term in the upper 64 bits, and the index in the lower ones. It does not fit the numbers
+    /// of JSON, so pass it as `format!("{token:032x}")`: these strings sort like the tokens.
     pub fn fencing_token(&self) -> u128 {
         (u128::from(self.entry.term) << 64) | u128::from(self.entry.index)
     }

@@ -4,6 +4,7 @@ use std::any::TypeId;
 use std::{fmt, io};
 
 use crate::session::{SessionLimits, Sessions};
+use crate::state_machine::forwarding::BuiltIn;
 use crate::state_machine::{
     Batch, CapturedState, CommandFilter, Service, SessionEnd, StateMachine,
 };
@@ -90,6 +91,7 @@ impl<A: App> Machine<A> {
 
 impl<A: App> StateMachine for Machine<A> {
     fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        BuiltIn::Typed.admit_batch(self)?;
         while let Some((entry, reply)) = batch.next() {
             let facts = EntryFacts {
                 index: entry.index,
@@ -138,11 +140,13 @@ impl<A: App> StateMachine for Machine<A> {
     }
 
     fn service(&self) -> Service {
+        BuiltIn::Typed.report(self);
         let (name, version) = (A::NAME, 0);
         Service { name, version }
     }
 
     fn newest_version(&self) -> u16 {
+        BuiltIn::Typed.report(self);
         A::VERSION
     }
 
@@ -174,6 +178,7 @@ impl<A: App> StateMachine for Machine<A> {
             session: None,
             version: self.version,
         };
+        end.has_reached_app = true;
         let session = end.session;
         let mut cx = Context::new(facts, end, &mut self.buffer);
         self.app.end_session(session, &mut cx);

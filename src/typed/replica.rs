@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::builder::Builder;
 use crate::error::{ShutdownError, StartError};
 use crate::feed::{Position, SubscribeError};
+use crate::node::stopped::Stopped;
 use crate::node::{Consistency, Node};
 use crate::session::{SessionError, SessionLease, SharedSession};
 use crate::typed::app::App;
@@ -114,7 +115,8 @@ impl<A: App> Replica<A> {
         let subscription = match self.node.subscribe_at(position) {
             Err(SubscribeError::Future { .. }) => {
                 let caught_up = async { self.node.until_caught_up()?.await };
-                caught_up.await.map_err(SessionError::Read)?;
+                let failed = |error| SessionError::Read(error).on(std::slice::from_ref(&self.node));
+                caught_up.await.map_err(failed)?;
                 self.node.subscribe_at(position)
             }
             subscription => subscription,
@@ -132,6 +134,12 @@ impl<A: App> Replica<A> {
     /// The node, for its status, its members and a [port for clients](Node::serve).
     pub fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Completes when the node has stopped, with the fault if one has stopped it: see
+    /// [`Node::stopped`].
+    pub fn stopped(&self) -> Stopped {
+        self.node.stopped()
     }
 
     /// Closes the session, so that its locks are free at once, and shuts the node down, also for

@@ -167,6 +167,28 @@ impl StateMachine for NewTickets {
     }
 }
 
+/// Adds up the time that a state machine spends on its commands.
+struct Timed<M> {
+    machine: M,
+    busy: Duration,
+}
+
+impl<M: StateMachine> ringraft::machine::Wrapper for Timed<M> {
+    type Inner = M;
+    fn inner(&self) -> &M {
+        &self.machine
+    }
+    fn inner_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        let begin = std::time::Instant::now();
+        self.machine.apply(batch)?;
+        self.busy += begin.elapsed();
+        Ok(())
+    }
+}
+
 mod tests {
     use super::*;
     use crate::until;
@@ -181,6 +203,16 @@ mod tests {
         let (_, code) = include_str!("guide.rs").split_once("\n\n").expect("a head");
         let (code, _) = code.split_once("\nmod tests").expect("the tests");
         assert_eq!(blocks.join("\n"), code);
+    }
+
+    #[test]
+    fn the_wrapper_times_commands_and_forwards_the_versions() -> Fallible<()> {
+        let (machine, busy) = (NewTickets::default(), Duration::ZERO);
+        let mut timed = Timed { machine, busy };
+        ringraft::machine::TestLog::start(&mut timed)?.apply(&mut timed, ["Ada"; 100])?;
+        assert_eq!(timed.machine.version_in_force(), 1);
+        assert!(timed.busy > Duration::ZERO);
+        Ok(())
     }
 
     #[test]

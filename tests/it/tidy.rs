@@ -139,6 +139,44 @@ fn the_code_of_the_stages_has_only_locks_that_can_be_observed() {
     );
 }
 
+/// The names of the methods in the item of `file` that begins with `head`.
+fn methods_of(file: &str, head: &str) -> Vec<String> {
+    let code = fs::read_to_string(root().join(file)).expect("a source file");
+    let (_, item) = code.split_once(head).expect("the item");
+    let (item, _) = item.split_once("\n}\n").expect("its end");
+    let signatures = item.lines().filter_map(|it| it.trim().strip_prefix("fn "));
+    let names = signatures.filter_map(|signature| signature.split(['(', '<']).next());
+    names.map(String::from).collect()
+}
+
+#[test]
+fn wrappers_have_every_method_of_a_state_machine() {
+    let all = methods_of("src/state_machine/mod.rs", "pub trait StateMachine");
+    assert!(all.len() > 20, "{all:?}");
+    for (file, head, exception) in [
+        // The default of the exception calls `publish_view`, which is forwarded.
+        (
+            "src/state_machine/wrapper.rs",
+            "impl<W: Wrapper> StateMachine for W",
+            "publish_first_view",
+        ),
+        // `Sessions` makes this call, and never gets it.
+        (
+            "src/session/mod.rs",
+            "StateMachine for Sessions<S>",
+            "end_session",
+        ),
+    ] {
+        let mut own = methods_of(file, head);
+        if file.ends_with("wrapper.rs") {
+            own.extend(methods_of(file, "\nwrapper! {"));
+        }
+        let lacks = |name: &&String| !own.contains(name) && *name != exception;
+        let missing = Vec::from_iter(all.iter().filter(lacks));
+        assert!(missing.is_empty(), "{file} does not forward {missing:?}");
+    }
+}
+
 #[test]
 fn every_source_file_starts_with_a_doc_comment() {
     let mut seen = 0;

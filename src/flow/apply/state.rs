@@ -32,6 +32,7 @@ use crate::life_cycle::members::is_taken_back;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
 use crate::state_machine::call::attempt;
+use crate::state_machine::forwarding::{self, Reached};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::upgrade;
 use crate::state_machine::{Batch, Effects, End, EntryStamp, Kind, StateMachine};
@@ -61,6 +62,8 @@ pub(super) struct State {
     effects: Effects,
     reply: Vec<u8>,
     writer: ApplyWriter,
+    /// For the check of wrappers at the first batch.
+    reached: Option<Reached>,
 }
 
 impl State {
@@ -89,6 +92,7 @@ impl State {
             },
             reply: Vec::new(),
             writer,
+            reached: Some(start.reached),
         }
     }
 
@@ -174,9 +178,10 @@ impl State {
             &on_first_timer,
         );
         let machine = here(&mut self.machine);
+        let mut apply = |batch: &mut Batch<'_>| apply_batch(machine, batch, &mut self.reached);
         let outcome = match &mut held {
-            Some(held) => apply_batch(machine, &mut Batch::lent(&mut held.around(&mut batch))),
-            None => apply_batch(machine, &mut batch),
+            Some(held) => apply(&mut Batch::lent(&mut held.around(&mut batch))),
+            None => apply(&mut batch),
         };
         let taken = batch.taken();
         let at = if taken == 0 { self.applied + 1 } else { taken };
@@ -241,7 +246,8 @@ impl State {
         let mut commands = CommandList::new(*header, list, &mut self.effects, shared);
         let failed = |failure| machine_fault("apply", header.index, failure);
         while !commands.is_empty() {
-            apply_batch(here(&mut self.machine), &mut Batch::lent(&mut commands))
+            let machine = here(&mut self.machine);
+            apply_batch(machine, &mut Batch::lent(&mut commands), &mut self.reached)
                 .map_err(failed)?;
             if !commands.resume() && !commands.is_empty() {
                 return Err(failed(StateMachineFailure::CommandsLeft));
@@ -407,8 +413,9 @@ fn here(machine: &mut Option<Box<dyn StateMachine>>) -> &mut dyn StateMachine {
 fn apply_batch(
     machine: &mut dyn StateMachine,
     batch: &mut Batch<'_>,
+    reached: &mut Option<Reached>,
 ) -> Result<(), StateMachineFailure> {
-    attempt(|| machine.apply(batch))
+    attempt(|| forwarding::apply(machine, batch, reached))
 }
 
 pub(super) fn machine_fault(

@@ -130,8 +130,7 @@ impl Engine {
                 ReadLevel::Linearizable => self.confirm(slot, 0, true),
                 ReadLevel::CaughtUp => self.confirm(slot, 0, false),
                 ReadLevel::Confirmation => wants_confirmation = !self.is_removed(),
-                ReadLevel::Stale if self.core.is_excluded() => self.refuse(Token(slot.token)),
-                ReadLevel::Stale => self.answer_at(0, slot.token),
+                ReadLevel::Stale => self.on_stale_read(slot),
                 ReadLevel::Applied { index } => self.send_to_apply(
                     ApplyEvent::Applied {
                         index,
@@ -165,7 +164,7 @@ impl Engine {
                         (self.core.lease_index(now_us), 0)
                     }
                 };
-                match known.map(|index| index.saturating_sub(max_lag)) {
+                match known.map(|index| self.stale_reads.index_to_read(index, max_lag)) {
                     Some(index) if self.refuses_to_wait(read.token, index, read.max_wait) => {}
                     Some(index) => self.answer_at(index, read.token),
                     None => self.confirm(&read, max_lag, true),
@@ -182,7 +181,7 @@ impl Engine {
 
     /// Fails a read if this node is more than `max_wait` entries behind `index`, or waits for a
     /// snapshot. Returns whether the read was failed.
-    fn refuses_to_wait(&self, token: u64, index: u64, max_wait: u64) -> bool {
+    pub(super) fn refuses_to_wait(&self, token: u64, index: u64, max_wait: u64) -> bool {
         if max_wait == u64::MAX {
             return false;
         }
@@ -232,7 +231,7 @@ impl Engine {
             self.shared.consensus.set_commit_bound(&self.writer, bound);
         }
         while let Some(read) = self.reads.next_of(request) {
-            let index = index.saturating_sub(read.max_lag);
+            let index = self.stale_reads.index_to_read(index, read.max_lag);
             let token = read.token;
             if self.refuses_to_wait(token, index, read.max_wait) {
                 continue;

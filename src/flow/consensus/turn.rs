@@ -34,7 +34,8 @@ impl Consensus {
                 self.engine.publish_step(now_us, proposals, reads);
             }
         }
-        work + self.engine.run_late_duties(now_us)
+        work += self.engine.run_late_duties(now_us);
+        work + self.engine.release_stale_reads(now_us)
     }
 
     /// Whether a turn would do something now. The simulator's check "stages say when they have
@@ -42,6 +43,7 @@ impl Consensus {
     pub(crate) fn has_work(&mut self) -> bool {
         self.can_end_pacing_wait()
             || self.engine.has_work_for_duties()
+            || self.engine.can_release_stale_reads()
             || self.engine.senders.has_capacity() && self.has_input()
     }
 
@@ -63,6 +65,7 @@ impl Consensus {
             .min(engine.load_deadline_us())
             .min(engine.pacer.deadline_us())
             .min(engine.agenda.deadline_us())
+            .min(engine.stale_reads.deadline_us())
     }
 
     /// Runs the timers of heartbeats and elections, of overload, and of pacing.

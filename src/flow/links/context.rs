@@ -16,6 +16,7 @@ use crate::flow::links::wakers::Wakers;
 use crate::life_cycle::desired::DesiredMembers;
 use crate::life_cycle::published::MemberFlags;
 use crate::request::own_thread::HostNumber;
+use crate::state_machine::forwarding::Reached;
 use crate::state_machine::timers::Timers;
 use crate::types::Index;
 use crate::util::clock::Clock;
@@ -104,6 +105,8 @@ pub(crate) struct StartState {
     pub(crate) has_lost_timers: bool,
     /// The machine takes checkpoints, and the newest snapshot is a copy of its state.
     pub(crate) owes_checkpoint: bool,
+    /// For the check of wrappers at the first batch.
+    pub(crate) reached: Reached,
 }
 
 /// The memberships from the last one that is certainly committed. For a node that joined, they

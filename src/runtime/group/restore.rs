@@ -33,6 +33,7 @@ use crate::flow::links::gap::Gap;
 use crate::flow::side::background::restore::{open, restore};
 use crate::state_machine::call::{at_start, attempt};
 use crate::state_machine::changes::Changes;
+use crate::state_machine::forwarding::Reached;
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::check_effective_version;
 use crate::state_machine::{EntryStamp, Kind, StateMachine, format_of};
@@ -156,6 +157,7 @@ fn version_of_first_command(log: &Reader) -> Option<u16> {
 /// Brings the machine to a state from which the log continues.
 pub(crate) fn restore_state<D: Dir>(
     machine: &mut dyn StateMachine,
+    reached: Reached,
     log: &Log<D>,
     recovered: &Recovered,
     config: &Config,
@@ -222,6 +224,7 @@ pub(crate) fn restore_state<D: Dir>(
             replays_to: 0,
             has_lost_timers: false,
             owes_checkpoint,
+            reached,
         });
     }
     if !reaches_log(own) {
@@ -273,6 +276,7 @@ pub(crate) fn restore_state<D: Dir>(
         timers: opened.timers,
         replays_to: opened.last.0,
         owes_checkpoint,
+        reached,
     })
 }
 

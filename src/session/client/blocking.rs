@@ -38,7 +38,8 @@ impl Session {
     /// Such a session stays unused until it is evicted.
     pub fn open(nodes: impl Into<Vec<Node>>, limit: Duration) -> Result<Self, SessionError> {
         let mut requester = Requester::new(nodes.into(), limit, 0);
-        let (keeper, window) = run_blocking(requester.open())?;
+        let (keeper, window) =
+            run_blocking(requester.open()).map_err(|it| requester.explain(it))?;
         Ok(Self {
             tracker: SequenceTracker::new(keeper.session, window),
             keeper,
@@ -92,7 +93,7 @@ impl Session {
     /// alive, and also works after the session has ended.
     ///
     /// # Errors
-    /// [`SessionError::Read`].
+    /// [`SessionError::Read`], or `Stopped` after a fault.
     pub fn read(&self, query: &[u8], consistency: Consistency) -> Result<Vec<u8>, SessionError> {
         Ok(run_blocking(self.requester.read(query, consistency))?.bytes)
     }
@@ -131,7 +132,9 @@ impl Session {
         };
         self.requester.acked_below = acked_below;
         let sent = SendTime::now(&self.requester.nodes);
-        let outcome = match Answer::decode(&run_blocking(self.requester.request(keep))?.bytes) {
+        let reply = run_blocking(self.requester.request(keep));
+        let reply = reply.map_err(|error| self.requester.explain(error))?;
+        let outcome = match Answer::decode(&reply.bytes) {
             Answer::Done => Ok(()),
             Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt: false }),
             other => Err(unexpected(other, &format!("keeping session {session}"))),
@@ -148,7 +151,7 @@ impl Session {
     pub fn close(mut self) -> Result<(), SessionError> {
         self.keeper.lease_state.end();
         self.requester.acked_below = self.tracker.acked_below();
-        run_blocking(self.requester.close())
+        run_blocking(self.requester.close()).map_err(|error| self.requester.explain(error))
     }
 
     fn send(&mut self, term: Option<Term>, command: &[u8]) -> Result<Vec<u8>, SessionError> {
@@ -165,7 +168,8 @@ impl Session {
         self.requester
             .set_command(sequence, self.tracker.acked_below(), command);
         let sent = SendTime::now(&self.requester.nodes);
-        let answered = run_blocking(self.requester.retry());
+        let answered =
+            run_blocking(self.requester.retry()).map_err(|it| self.requester.explain(it));
         // The number is finished even if the outcome is unknown. The next command then carries a
         // higher `acked_below`, so this command can never be applied after the next one.
         self.tracker.ack(sequence);

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::error::{ProposeError, ReadError};
+use crate::node::Node;
 
 /// Why a session's request has no answer, and whether the command was applied.
 #[derive(Clone, PartialEq, Eq)]
@@ -18,10 +19,19 @@ pub enum SessionError {
     /// The command was applied once, but its stored answer was evicted to free space for other
     /// answers.
     NotKept,
-    /// The timeout expired, and the outcome of at least one attempt is unknown. The command may
-    /// have been applied. It may also be applied later, until another request of this session tells
-    /// the group that the client has given it up.
+    /// The request was given up, usually at its timeout, and the outcome of at least one attempt is
+    /// unknown. The command may have been applied. It may also be applied later, until another
+    /// request of this session tells the group that the client has given it up.
     Unknown,
+    /// All nodes of the session have stopped, because of a fault or with the command in doubt.
+    /// Otherwise a stop is `Refused(ProposeError::Stopped)` or `Read(ReadError::Stopped)`.
+    Stopped {
+        /// The command may have been applied, or may still be, on another node or after a restart.
+        /// If this is false, the command was not applied.
+        in_doubt: bool,
+        /// The text of the fault that has stopped a node. [`Node::stopped`] returns the fault.
+        fault: Option<String>,
+    },
     /// The command was not applied. Carries the reason for the last refusal.
     Refused(ProposeError),
     /// The answer makes no sense for this session (`TooOld`, `TooFar`, `Malformed`, or bytes that
@@ -36,12 +46,45 @@ pub enum SessionError {
 }
 
 impl SessionError {
+    /// Returns the error for the caller of a request to `nodes`. If all of them have stopped, the
+    /// stop is the cause of a request without an answer, and no further try can succeed.
+    #[cold]
+    pub(crate) fn on(self, nodes: &[Node]) -> Self {
+        if nodes.is_empty() || !nodes.iter().all(Node::has_stopped) {
+            return self;
+        }
+        let fault = nodes.iter().find_map(|node| node.shared().fault());
+        let fault = fault.map(|fault| fault.to_string());
+        let is_stop = matches!(
+            self,
+            Self::Refused(ProposeError::Stopped) | Self::Read(ReadError::Stopped)
+        );
+        match self {
+            _ if !is_stop && !self.is_transient() => self,
+            Self::Refused(_) if fault.is_none() => Self::Refused(ProposeError::Stopped),
+            Self::Read(_) if fault.is_none() => Self::Read(ReadError::Stopped),
+            Self::Unknown | Self::Refused(_) | Self::Read(_) => Self::Stopped {
+                in_doubt: !self.definitely_not_applied(),
+                fault,
+            },
+            // The group has answered.
+            _ => self,
+        }
+    }
+
     /// Whether the command was not applied and never will be, so that it is safe to propose it
     /// again.
     pub fn definitely_not_applied(&self) -> bool {
         matches!(
             self,
-            Self::Expired { in_doubt: false } | Self::Refused(_) | Self::Read(_) | Self::Closed
+            Self::Expired { in_doubt: false }
+                | Self::Stopped {
+                    in_doubt: false,
+                    ..
+                }
+                | Self::Refused(_)
+                | Self::Read(_)
+                | Self::Closed
         )
     }
 
@@ -63,7 +106,7 @@ impl SessionError {
                     | ReadError::Behind { .. }
                     | ReadError::InstallingSnapshot
             ),
-            Self::UnexpectedAnswer(_) | Self::Closed => false,
+            Self::Stopped { .. } | Self::UnexpectedAnswer(_) | Self::Closed => false,
         }
     }
 }
@@ -81,7 +124,18 @@ impl fmt::Display for SessionError {
                 "the command was applied once, but its answer was evicted (see SessionLimits::kept_bytes)",
             ),
             Self::Unknown => {
-                f.write_str("outcome unknown: the time limit passed, and the command may have been applied")
+                f.write_str("outcome unknown: the command got no answer, and may have been applied")
+            }
+            Self::Stopped { in_doubt, fault } => {
+                f.write_str(if *in_doubt {
+                    "outcome unknown: the command may have been applied, and the node has stopped"
+                } else {
+                    "the request was not carried out: the node has stopped"
+                })?;
+                match fault {
+                    Some(fault) => write!(f, " because of a fault: {fault}"),
+                    None => f.write_str("; read the state on another node"),
+                }
             }
             Self::Refused(ProposeError::WouldDeadlock) => f.write_str(
                 "not applied: this thread belongs to the node and would wait for itself; use the session on another thread, or Node::session",

@@ -193,6 +193,11 @@ impl<W: Wait> Requester<W> {
         self.at.load(Ordering::Relaxed)
     }
 
+    /// Returns `error` as the caller of a request gets it: see [`SessionError::on`].
+    pub(super) fn explain(&self, error: SessionError) -> SessionError {
+        error.on(&self.nodes)
+    }
+
     /// Opens a session. Returns the session's keeper, which sends no keep-alives yet, and the size
     /// of its window. An opening has no sequence number, so a retry may leave an unused session
     /// behind.
@@ -248,7 +253,7 @@ impl<W: Wait> Requester<W> {
         let mut reply = self
             .retry_read(request, consistency)
             .await
-            .map_err(SessionError::Read)?;
+            .map_err(|error| SessionError::Read(error).on(&self.nodes))?;
         match Answer::decode(&reply.bytes) {
             Answer::Applied(answer) => reply.bytes.truncate(answer.len()),
             other => return Err(unexpected(other, "a read")),

@@ -155,7 +155,8 @@ impl SharedSession {
     /// [`SessionError`] says whether the command was applied. The error is also `Refused(Busy)` if
     /// the window stays full until the timeout.
     pub async fn propose(&self, command: &[u8]) -> Result<Reply, SessionError> {
-        self.0.propose(None, command).await
+        let reply = self.0.propose(None, command).await;
+        reply.map_err(|error| self.0.main.explain(error))
     }
 
     /// Like [`propose`](Self::propose), for a decision of the leader of `term`: see
@@ -165,14 +166,15 @@ impl SharedSession {
     /// The errors of [`propose`](Self::propose). It also fails as soon as none of the nodes leads
     /// in `term`.
     pub async fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Reply, SessionError> {
-        self.0.propose(Some(term), command).await
+        let reply = self.0.propose(Some(term), command).await;
+        reply.map_err(|error| self.0.main.explain(error))
     }
 
     /// Like [`Session::read`](crate::session::Session::read). The reply also has the index of the
     /// state that has answered.
     ///
     /// # Errors
-    /// [`SessionError::Read`].
+    /// [`SessionError::Read`], or `Stopped` after a fault.
     pub async fn read(
         &self,
         query: &[u8],
@@ -228,12 +230,12 @@ impl SharedSession {
             close_in_background(&main.nodes, main.at(), closing, main.timeout);
             let deadline = Deadline::after(&main.nodes, main.timeout);
             let revoked = deadline.timeout(&main.nodes, lease_state.until_revoked(&main.nodes));
-            let revoked = revoked.await.map_err(SessionError::Refused)?;
-            revoked.ok_or(SessionError::Refused(ProposeError::Stopped))?;
+            let revoked = revoked.await.and_then(|it| it.ok_or(ProposeError::Stopped));
+            revoked.map_err(|error| main.explain(SessionError::Refused(error)))?;
         }
         let mut requester = Requester::<Await>::new(main.nodes.clone(), main.timeout, session);
         *requester.at.get_mut() = main.at();
-        requester.close().await?;
+        requester.close().await.map_err(|it| main.explain(it))?;
         opener.on_closed();
         Ok(())
     }

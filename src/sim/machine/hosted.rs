@@ -21,6 +21,7 @@ use crate::sim::machine::model::op_of;
 use crate::sim::machine::reference::{Effect, SharedReference};
 use crate::sim::rng::{digest, mix};
 use crate::state_machine::changes::Changes;
+use crate::state_machine::forwarding::{self, Reached};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::upgrade;
 use crate::state_machine::{
@@ -53,6 +54,8 @@ pub(crate) struct HostedMachine<M> {
     applied: Index,
     /// The snapshot that was restored last, until it is compared with the next one.
     restored: Option<Vec<u8>>,
+    /// This machine hides the embedder's from the node, so it checks the wrappers itself.
+    reached: Option<Reached>,
 }
 
 impl<M: StateMachine> HostedMachine<M> {
@@ -61,7 +64,9 @@ impl<M: StateMachine> HostedMachine<M> {
         invariants: Vec<Invariant<M>>,
         surroundings: Surroundings,
     ) -> Self {
+        let reached = forwarding::check(&machine).unwrap_or_else(|error| panic!("{error}"));
         Self {
+            reached: Some(reached),
             machine,
             invariants,
             surroundings,
@@ -245,7 +250,11 @@ impl<M: StateMachine> StateMachine for HostedMachine<M> {
             applied: &mut self.applied,
             is_open: false,
         };
-        self.machine.apply(&mut Batch::lent(&mut hosted))?;
+        forwarding::apply(
+            &mut self.machine,
+            &mut Batch::lent(&mut hosted),
+            &mut self.reached,
+        )?;
         hosted.finish_current();
         self.check(format_args!("index {}", self.applied));
         Ok(())

@@ -8,10 +8,9 @@ use storage::lock::Mutex;
 
 use crate::sim::machine::model::ModelMachine;
 use crate::sim::rng::Rng;
-use crate::state_machine::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, SessionEnd, StateMachine,
-};
-use crate::types::{Index, StateDigest};
+use crate::state_machine::wrapper::Wrapper;
+use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState, StateMachine};
+use crate::types::Index;
 
 /// The commits from the last durable one on. Outlives the processes of its node.
 #[derive(Clone, Debug, Default)]
@@ -114,29 +113,15 @@ impl DurableState for Transactional {
     }
 }
 
-impl StateMachine for Transactional {
-    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
-        self.model.apply(batch)
+impl Wrapper for Transactional {
+    type Inner = ModelMachine;
+
+    fn inner(&self) -> &ModelMachine {
+        &self.model
     }
 
-    fn end_session(&mut self, end: &mut SessionEnd<'_>) {
-        self.model.end_session(end);
-    }
-
-    fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
-        self.model.query(query, reply);
-    }
-
-    fn digest(&self) -> io::Result<StateDigest> {
-        self.model.digest()
-    }
-
-    fn snapshot(&mut self) -> io::Result<CapturedState> {
-        self.model.snapshot()
-    }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.model.restore(from)
+    fn inner_mut(&mut self) -> &mut ModelMachine {
+        &mut self.model
     }
 
     fn durable(&mut self) -> Option<&mut dyn DurableState> {

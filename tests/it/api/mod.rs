@@ -52,6 +52,8 @@ mod slow_host;
 mod small_disk;
 mod snapshots;
 mod spreading;
+mod stale_reads;
+mod stopped;
 mod stored_changes;
 mod stored_groups;
 mod subscriptions;
@@ -64,6 +66,7 @@ mod user_code;
 mod versions;
 mod volume;
 mod watch;
+mod wrappers;
 
 use std::io;
 use std::net::TcpListener;

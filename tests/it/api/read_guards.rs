@@ -262,6 +262,37 @@ fn replies_wait_for_their_batch_only_if_somebody_needs_views() {
     assert!(case.node.try_read_guard().is_some(), "also the first call");
 }
 
+/// Overrides nothing.
+struct Forwards<M>(M);
+
+impl<M: StateMachine> ringraft::machine::Wrapper for Forwards<M> {
+    type Inner = M;
+
+    fn inner(&self) -> &M {
+        &self.0
+    }
+
+    fn inner_mut(&mut self) -> &mut M {
+        &mut self.0
+    }
+}
+
+#[test]
+fn replies_wait_behind_a_wrapper_only_if_the_inner_machine_has_views() {
+    let case = InLongCommand::new(&[], |builder, machine| {
+        let wrapper = Forwards(Forwards(machine));
+        builder.start(wrapper).expect("it starts")
+    });
+    assert!(case.is_short_answered);
+    case.gate.open();
+
+    let case = InLongCommand::new(&[], |builder, machine| {
+        let wrapper = Forwards(Wrapper(machine, Arc::default()));
+        builder.start(wrapper).expect("it starts")
+    });
+    assert!(!case.is_short_answered);
+}
+
 #[test]
 fn a_restore_waits_for_a_guard_and_says_so() {
     let mut cluster = TestCluster::configured(1, 3, Tally::default, short_log);

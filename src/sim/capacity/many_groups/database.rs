@@ -7,9 +7,8 @@ use storage::backend::File;
 use storage::{Dir, Memory};
 
 use crate::sim::capacity::machine::Ballast;
-use crate::state_machine::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, StateMachine,
-};
+use crate::state_machine::wrapper::Wrapper;
+use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState};
 
 /// The file has the length of the state in 8 bytes, the state, and the checkpoint.
 const FILE: &str = "state";
@@ -21,21 +20,15 @@ pub(super) struct Database {
     pub(super) directory: Memory,
 }
 
-impl StateMachine for Database {
-    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
-        self.state.apply(batch)
+impl Wrapper for Database {
+    type Inner = Ballast;
+
+    fn inner(&self) -> &Ballast {
+        &self.state
     }
 
-    fn query(&self, query: &[u8], reply: &mut Vec<u8>) {
-        self.state.query(query, reply);
-    }
-
-    fn snapshot(&mut self) -> io::Result<CapturedState> {
-        self.state.snapshot()
-    }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.state.restore(from)
+    fn inner_mut(&mut self) -> &mut Ballast {
+        &mut self.state
     }
 
     fn durable(&mut self) -> Option<&mut dyn DurableState> {
