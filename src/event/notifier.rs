@@ -71,6 +71,11 @@ impl Changes {
     /// Subscribes a watcher that may watch other nodes, too.
     pub(crate) fn subscribe_with(&self, watcher: Arc<Watcher>) {
         let mut watchers = self.watchers();
+        if watchers.is_empty() {
+            // No stage was woken for the news so far. The watcher looks for itself before it waits.
+            self.unparked.store(self.news(), Ordering::Relaxed);
+            self.woken.store(self.news(), Ordering::Relaxed);
+        }
         watchers.push(watcher);
         self.watcher_count.store(watchers.len(), Ordering::SeqCst);
     }

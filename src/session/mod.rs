@@ -130,10 +130,10 @@ use table::{Admission, AnswerSlot, Table};
 /// record.)
 ///
 /// A [`Wrapper`](crate::machine::Wrapper) may be inside `Sessions` or around it. A wrapper around
-/// it that implements [`StateMachine`] by hand hides the sessions from the node. The feed then shows
-/// the headers of requests, [`Node::serve`](crate::Node::serve) adds no headers, commands without a
-/// header are not refused, and sessions have no lease. The directory records such a group as one
-/// without sessions, so its wrapper cannot become a `Wrapper` later.
+/// it that implements [`StateMachine`] by hand hides the sessions from the node. The feed then
+/// shows the headers of requests, [`Node::serve`](crate::Node::serve) adds no headers, commands
+/// without a header are not refused, and sessions have no lease. The directory records such a group
+/// as one without sessions, so its wrapper cannot become a `Wrapper` later.
 ///
 /// The wrapped machine must answer session commands on every node, and the answer must depend only
 /// on the state and the command, because every node stores it for retries. [`Entry::local`] is
