@@ -719,8 +719,10 @@ pub struct StateMachineError {
     pub call: &'static str,
     /// The position in the log: for `apply` the last command taken from the batch, or the first of
     /// the batch if none was taken; for `restore` and `migrate` the last entry in the snapshot; for
-    /// `upgrade` its entry; otherwise the last applied entry.
+    /// `upgrade` and `end_session` their entry; otherwise the last applied entry.
     pub index: Index,
+    /// For `end_session`, the session that was ending.
+    pub session: Option<u64>,
     /// How the state machine failed.
     pub failure: StateMachineFailure,
 }
@@ -742,6 +744,7 @@ impl StateMachineError {
         Self {
             call,
             index,
+            session: None,
             failure,
         }
     }
@@ -755,7 +758,11 @@ impl fmt::Display for StateMachineError {
                 write!(f, "{call} returned an error at index {index}: {error}")
             }
             StateMachineFailure::Panic(message) => {
-                write!(f, "{call} panicked at index {index}: {message}")
+                write!(f, "{call} panicked at index {index}")?;
+                if let Some(session) = self.session {
+                    write!(f, " for session {session}")?;
+                }
+                write!(f, ": {message}")
             }
             StateMachineFailure::CommandsLeft => write!(
                 f,

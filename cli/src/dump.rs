@@ -1,15 +1,19 @@
 //! `log dump`: one line for each record and each damaged place.
 
-use std::fmt::Write;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use serde_json::json;
 use storage::Damage;
 use storage::inspect::{Dumped, dump};
 use storage::record::Record;
 
-use crate::out::{Output, hex};
+use crate::out::{Output, hex, hex_digits};
+use crate::typed::{self, Recognizer, TypedEntry};
 use crate::{CliError, Condition, DumpArgs, Payload, target};
+
+/// The bytes that are printed of a payload without `--limit`.
+const DEFAULT_PAYLOAD_BYTES: usize = 64;
 
 pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Condition, CliError> {
     let dirs = target::groups(&args.common.dir)?;
@@ -37,14 +41,24 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Condition, CliErr
                 index: None,
                 detail,
             });
-            out.line(line_of(dir, &damage, args))?;
+            out.line(line_of(dir, &damage, None, args))?;
         }
+        let mut recognizer = Recognizer::new(&replayed);
+        let mut print = |dumped: &Dumped<'_>| {
+            let typed = match dumped {
+                Dumped::Record { record, .. } if args.payload == Payload::Text => {
+                    recognizer.recognize(record)?
+                }
+                _ => None,
+            };
+            out.line(line_of(dir, dumped, typed, args))
+        };
         let mut failed = None;
         dump(&replayed, indexes.clone(), &mut |dumped| {
             if matches!(dumped, Dumped::Damage(_)) {
                 condition = Condition::Damaged;
             }
-            match out.line(line_of(dir, &dumped, args)) {
+            match print(&dumped) {
                 Ok(()) => ControlFlow::Continue(()),
                 Err(error) => {
                     failed = Some(error);
@@ -59,15 +73,20 @@ pub(crate) fn run(args: &DumpArgs, out: &mut Output) -> Result<Condition, CliErr
     Ok(condition)
 }
 
-fn line_of(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> String {
+fn line_of(
+    dir: &Path,
+    dumped: &Dumped<'_>,
+    typed: Option<TypedEntry<'_>>,
+    args: &DumpArgs,
+) -> String {
     if args.common.json {
-        json_line(dir, dumped, args)
+        json_line(dir, dumped, typed, args)
     } else {
-        text_line(dumped, args)
+        text_line(dumped, typed, args)
     }
 }
 
-fn text_line(dumped: &Dumped<'_>, args: &DumpArgs) -> String {
+fn text_line(dumped: &Dumped<'_>, typed: Option<TypedEntry<'_>>, args: &DumpArgs) -> String {
     match dumped {
         Dumped::Record {
             file,
@@ -86,7 +105,9 @@ fn text_line(dumped: &Dumped<'_>, args: &DumpArgs) -> String {
             if *after_damage {
                 line += "  (after damage)";
             }
-            if let Some((payload, cut)) = payload(record, args) {
+            if let Some(typed) = typed {
+                line += &format!("  {}", typed.text(args.limit.unwrap_or(usize::MAX)));
+            } else if let Some((payload, cut)) = payload(record, args) {
                 line += &format!("  {payload}{}", if cut { "…" } else { "" });
             }
             line
@@ -103,8 +124,13 @@ fn text_line(dumped: &Dumped<'_>, args: &DumpArgs) -> String {
     }
 }
 
-fn json_line(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> String {
-    let value = match dumped {
+fn json_line(
+    dir: &Path,
+    dumped: &Dumped<'_>,
+    typed: Option<TypedEntry<'_>>,
+    args: &DumpArgs,
+) -> String {
+    match dumped {
         Dumped::Record {
             file,
             offset,
@@ -113,7 +139,7 @@ fn json_line(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> Str
         } => {
             let header = record.header;
             let payload = payload(record, args);
-            json!({
+            let fields = json!({
                 "path": dir,
                 "file": file,
                 "offset": offset,
@@ -128,7 +154,8 @@ fn json_line(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> Str
                 "payload_cut": payload.is_some_and(|(_, cut)| cut),
                 "behind_damage": after_damage,
                 "bad": null,
-            })
+            });
+            typed::add_field(&fields.to_string(), typed.map(|it| it.json()).as_deref())
         }
         Dumped::Damage(damage) => json!({
             "path": dir,
@@ -136,22 +163,20 @@ fn json_line(dir: &std::path::Path, dumped: &Dumped<'_>, args: &DumpArgs) -> Str
             "offset": damage.offset,
             "index": damage.index,
             "bad": damage.detail,
-        }),
-    };
-    value.to_string()
+        })
+        .to_string(),
+    }
 }
 
 /// The payload in the requested format, and whether it was truncated.
 fn payload(record: &Record<'_>, args: &DumpArgs) -> Option<(String, bool)> {
-    let shown = &record.payload[..record.payload.len().min(args.limit)];
+    let limit = args.limit.unwrap_or(DEFAULT_PAYLOAD_BYTES);
+    let shown = &record.payload[..record.payload.len().min(limit)];
     let cut = shown.len() < record.payload.len();
     let text = match args.payload {
         Payload::None => return None,
         Payload::Text => shown.escape_ascii().to_string(),
-        Payload::Hex => shown.iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        }),
+        Payload::Hex => hex_digits(shown),
     };
     Some((text, cut))
 }

@@ -10,6 +10,7 @@ mod backup;
 mod dump;
 mod info;
 mod lag;
+mod msgpack;
 mod new_file;
 mod out;
 mod probe;
@@ -18,6 +19,7 @@ mod snapshot;
 mod table;
 mod target;
 mod top;
+mod typed;
 mod verify;
 
 use std::io::Write;
@@ -56,7 +58,7 @@ Exit codes:
 
 const BACKUP_HELP: &str = "\
 A running node goes on meanwhile. The backup has everything that was acknowledged before, unless the group has \
-no leader and --node names a node. `ringraft snapshot verify FILE` reads a backup again. Do that after a \
+no leader and --node names a node. `ringraft snapshot verify FILE` verifies its checksums again. Do that after a \
 backup to standard output, which the command cannot read back.
 
 Exit codes: 0 if the backup is complete and was read back; otherwise as `ringraft admin`.";
@@ -115,10 +117,11 @@ const SNAPSHOT_DIR: &str = "Data directory of a server, or the folder of one gro
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Reads every snapshot to its end, and shows its index, term, size and condition
+    /// Verifies the checksums of every snapshot, and shows its index, term, size and condition
     #[command(after_help = EXIT_CODES, mut_arg("dir", |arg| arg.help(SNAPSHOT_DIR)))]
     Info(CommonArgs),
-    /// Reads every snapshot to its end, and shows only the damaged ones
+    /// Verifies the checksums of every snapshot, and shows only the damaged ones; it cannot tell
+    /// whether your program can decode the state
     #[command(after_help = EXIT_CODES, mut_arg("dir", |arg| arg.help(SNAPSHOT_DIR)))]
     Verify(CommonArgs),
 }
@@ -146,15 +149,15 @@ struct DumpArgs {
     /// Format of the payloads
     #[arg(long, value_enum, default_value_t = Payload::Text)]
     payload: Payload,
-    /// Maximum bytes to print of each payload
-    #[arg(long, value_name = "BYTES", default_value_t = 64)]
-    limit: usize,
+    /// Maximum bytes to print of each payload [default: 64, and all of a typed command]
+    #[arg(long, value_name = "BYTES")]
+    limit: Option<usize>,
 }
 
 /// The format of printed payloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Payload {
-    /// Text, with other bytes escaped
+    /// Text, with other bytes escaped; the commands of a typed service as JSON
     Text,
     /// Hexadecimal digits
     Hex,
@@ -169,6 +172,11 @@ struct RepairArgs {
     /// Change the directory; without this option the command only shows what it would do
     #[arg(long)]
     yes: bool,
+    /// With --unsafe-skip-command: the session for which `end_session` panics at that index.
+    /// The session ends without that call. Default: the session at which this node has stopped
+    /// there
+    #[arg(long, value_name = "ID", requires = "unsafe_skip_command", value_parser = clap::value_parser!(u64).range(1..1 << 56))]
+    session: Option<u64>,
     #[command(flatten, next_help_heading = "Repairs (choose one)")]
     kind: RepairKind,
 }
@@ -206,7 +214,7 @@ struct RepairKind {
     #[arg(long)]
     unsafe_reset_members: bool,
     /// Let the state machine never get the command or timer at this index,
-    /// because `apply` fails at it.
+    /// because `apply` or `end_session` fails at it.
     /// The effect of the command is LOST, also where it was applied.
     /// Only if ALL nodes fail at it, and then on ALL nodes: those that skip different
     /// commands refuse each other.

@@ -15,6 +15,9 @@ const MAX_RANGES: usize = 6;
 /// The most groups whose own lines fit on a terminal.
 const MAX_DETAILED_GROUPS: usize = 8;
 
+/// Follows "sound" for a snapshot or a backup. Only its own program can decode its state.
+pub(crate) const BY_CHECKSUMS: &str = "(the checksums match; the tool does not decode the state)";
+
 /// Buffered standard output. The command ends when the reader closes it.
 #[derive(Debug)]
 pub(crate) struct Output {
@@ -176,6 +179,12 @@ fn failed(error: io::Error) -> CliError {
 /// Formats ids and incarnations for JSON, where readers that use doubles would round the numbers.
 pub(crate) fn hex(id: impl std::fmt::LowerHex) -> String {
     format!("{id:#x}")
+}
+
+/// Two hexadecimal digits for each byte.
+pub(crate) fn hex_digits(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    String::from_iter(digits.filter_map(|digit| char::from_digit(digit.into(), 16)))
 }
 
 /// The format of a state machine, as JSON.

@@ -13,13 +13,19 @@ use storage::inspect::{
     skippable,
 };
 use storage::journal::{replay, replay_set_aside};
-use storage::{Decision, Disk, FlushBackend, IdentityFile, Log, Options, Recovered, SkipCommand};
+use storage::{
+    Decision, Disk, FailedSessionFile, FlushBackend, IdentityFile, Log, Options, Recovered,
+    SkipCommand,
+};
 
 use crate::out::{self, Output};
+use crate::typed::{self, TypedEntry};
 use crate::{CliError, Condition, RepairArgs, RepairKind, target};
 
 /// Bytes of a command that are shown before it is skipped.
 const SHOWN_BYTES: usize = 64;
+/// The same for the JSON of a typed command: about a screen.
+const SHOWN_JSON_BYTES: usize = 2048;
 
 pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Condition, CliError> {
     let dirs = target::groups(&args.common.dir)?;
@@ -45,7 +51,11 @@ pub(crate) fn run(args: &RepairArgs, out: &mut Output) -> Result<Condition, CliE
         RepairKind {
             unsafe_skip_command: Some(index),
             ..
-        } => skip_command(&journal.replayed(dir).0, &inspection, index)?,
+        } => {
+            let recorded = || FailedSessionFile(Disk::new(dir)).session_at(index);
+            let session = args.session.or_else(recorded);
+            skip_command(&journal.replayed(dir).0, &inspection, index, session)?
+        }
         _ => forget_peers(&inspection)?,
     };
     if args.is_confirmed() && !matches!(plan, RepairPlan::Nothing { .. }) {
@@ -107,6 +117,8 @@ enum RepairPlan {
         lost: String,
         change: String,
         order: SkipCommand,
+        /// The JSON of a typed command.
+        typed: Option<String>,
     },
 }
 
@@ -288,11 +300,12 @@ fn reset_members(inspection: &Inspection) -> Result<RepairPlan, CliError> {
     Ok(RepairPlan::ResetMembers { lost, change })
 }
 
-/// Lets no state machine get the command at `index`.
+/// Lets no state machine get the command at `index`, nor the end of `session` there.
 fn skip_command(
     dir: &Replayed,
     inspection: &Inspection,
     index: u64,
+    session: Option<u64>,
 ) -> Result<RepairPlan, CliError> {
     let refuse = |why: &dyn std::fmt::Display| {
         CliError::Message(format!("command {index} was not skipped: {why}"))
@@ -300,8 +313,9 @@ fn skip_command(
     if let Some(first) = inspection.damage().first() {
         return Err(refuse(&format!("repair this directory first ({first})")));
     }
-    let found = skippable(dir, inspection, index).map_err(|why| refuse(&why))?;
-    let (order, change) = match found {
+    let found = skippable(dir, inspection, index, session).map_err(|why| refuse(&why))?;
+    let mut typed = None;
+    let (order, change, session) = match found {
         Skippable::Skipped => {
             let reason = format!("command {index} is skipped already");
             return Ok(RepairPlan::Nothing { reason });
@@ -311,34 +325,47 @@ fn skip_command(
             format!(
                 "the log ends with index {last}: the node gets command {index} from the others, which skip it"
             ),
+            session,
         ),
         Skippable::Command {
             order,
             command: (term, bytes),
+            session,
         } => {
-            let shown = bytes[..bytes.len().min(SHOWN_BYTES)].escape_ascii();
-            let more = if bytes.len() > SHOWN_BYTES { "…" } else { "" };
+            let shown = if let Some(entry) = TypedEntry::of_command(index, &bytes) {
+                typed = Some(entry.json());
+                entry.text(SHOWN_JSON_BYTES)
+            } else {
+                let more = if bytes.len() > SHOWN_BYTES { "…" } else { "" };
+                let shown = bytes[..bytes.len().min(SHOWN_BYTES)].escape_ascii();
+                format!("{shown}{more}")
+            };
             let len = bytes.len();
             let change = match order.timer() {
                 Some(key) => format!(
                     "entry {index} of term {term} is skipped: the timer with the key {key} ends without firing"
                 ),
                 None => {
-                    format!(
-                        "command {index} of term {term}, {len} bytes, is skipped: {shown}{more}"
-                    )
+                    format!("command {index} of term {term}, {len} bytes, is skipped: {shown}")
                 }
             };
-            (order, change)
+            (order, change, session)
         }
     };
+    let (kept, option) = session.map_or_default(|id| {
+        let kept = format!(
+            ", and session {id} ends without `end_session`, so the state KEEPS what it holds"
+        );
+        (kept, format!(", with --session {id}"))
+    });
     let lost = format!(
-        "the effect of command {index} is LOST. Run this on ALL nodes of the group: those that skip different commands refuse each other"
+        "the effect of command {index} is LOST{kept}. Run this on ALL nodes of the group{option}: those that skip different commands refuse each other"
     );
     Ok(RepairPlan::Skip {
         lost,
         change,
         order,
+        typed,
     })
 }
 
@@ -449,7 +476,13 @@ fn report(
     };
     let done = args.is_confirmed() && !matches!(plan, RepairPlan::Nothing { .. });
     if args.common.json {
-        return out.json(&json!({ "path": dir, "done": done, "lost": lost, "files": files }));
+        let fields = json!({ "path": dir, "done": done, "lost": lost, "files": files });
+        return match plan {
+            RepairPlan::Skip { typed, .. } => {
+                out.line(typed::add_field(&format!("{fields:#}"), typed.as_deref()))
+            }
+            _ => out.json(&fields),
+        };
     }
     out.line(dir.display())?;
     for file in files {

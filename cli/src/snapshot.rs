@@ -1,4 +1,4 @@
-//! `snapshot info` and `snapshot verify`: read every snapshot to its end.
+//! `snapshot info` and `snapshot verify`: verify the checksums of every snapshot.
 
 use std::path::{Path, PathBuf};
 
@@ -56,7 +56,7 @@ pub(crate) fn run(args: &CommonArgs, all: bool, out: &mut Output) -> Result<Cond
         let (bad, of) = (bad.count(), snapshots.len());
         out.line(match (bad, of) {
             (_, 0) => "  no snapshot".to_owned(),
-            (0, of) => format!("  SOUND: {of} of {of}"),
+            (0, of) => format!("  SOUND: {of} of {of} {}", out::BY_CHECKSUMS),
             (bad, of) => format!("  DAMAGED: {bad} of {of}"),
         })?;
     }
@@ -104,6 +104,7 @@ fn as_json(snapshot: &SnapshotReport) -> Value {
         "membership": meta.map(|meta| out::membership(&meta.membership)),
         "machine": meta.map(|meta| out::machine(meta.machine)),
         "sound": meta.is_some(),
+        "checked": "checksums",
         "bad": snapshot.read.as_ref().err().map(ToString::to_string),
     })
 }

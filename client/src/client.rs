@@ -152,8 +152,11 @@ impl Client {
     /// The id of the client's session, as the state machine and the feed see it. The first command
     /// opens a session, if the group has sessions. The result is `None` again once a keep-alive or
     /// a command has found that the session has ended.
+    ///
+    /// The client of a typed service closes an idle session that holds nothing. It keeps a session
+    /// whose id this call has returned.
     pub fn session(&self) -> Option<u64> {
-        self.inspect(Engine::session)
+        self.inspect(Engine::name_session)
     }
 
     /// Queues a request through `add`. Sends it at once if nothing is in flight, and wakes the
@@ -293,7 +296,7 @@ impl fmt::Debug for Client {
             f,
             "Client {{ node: {:?}, session: {:?} }}",
             self.node(),
-            self.session()
+            self.inspect(Engine::session)
         )
     }
 }

@@ -12,9 +12,11 @@
 //!
 //! Invariants:
 //!
-//! - A command's number is its sequence number, and the command is sent in one session only. So the
-//!   group applies it at most once. For example, node A applies command 5 and crashes before it
-//!   replies. The client sends 5 again to node B, which answers with the stored reply.
+//! - A command's number is its sequence number, so a session applies it at most once. For example,
+//!   node A applies command 5 and crashes before it replies. The client sends 5 again to node B,
+//!   which answers with the stored reply.
+//! - A command is sent in a second session only if a node has said that the first one has expired
+//!   without applying it, and held nothing. Only the nodes of a typed service say so.
 //! - Without a session, a command in doubt is never sent again. In the same example, command 5
 //!   fails with `Unknown`.
 //! - A command in doubt never ends with an error that says "not applied". If node B answers the
@@ -49,6 +51,10 @@ pub(crate) struct Session {
     /// failed with `Expired`, so that the caller learns of the end even if a keep-alive found it
     /// first.
     pub(crate) has_ended: bool,
+    /// Set if the session has expired and held nothing: the number of a command that it has not
+    /// applied. Commands are applied in order, so it has applied no later one either. All these
+    /// commands go on in a new session, once the earlier ones have ended.
+    moves_at: Option<u64>,
 }
 
 impl Session {
@@ -58,6 +64,7 @@ impl Session {
             window,
             ends_at: None,
             has_ended: false,
+            moves_at: None,
         }
     }
 }
@@ -198,7 +205,8 @@ impl<T> Commands<T> {
             Some(session) => (
                 session.id,
                 end.min(self.first + u64::from(session.window))
-                    .min(session.ends_at.unwrap_or(end)),
+                    .min(session.ends_at.unwrap_or(end))
+                    .min(session.moves_at.unwrap_or(end)),
             ),
             None if node.has_sessions => return false,
             None => (0, end),
@@ -265,6 +273,30 @@ impl<T> Commands<T> {
         self.release();
     }
 
+    /// Takes what the bytes of an `Expired` say about the session, before the answer itself is
+    /// taken. `is_wanted`: the caller relies on the session, and so has to learn of its end.
+    #[cold]
+    pub(crate) fn on_expired(&mut self, response: &Response<'_>, is_wanted: bool) {
+        let number = response.number(self.next());
+        let Some(session) = self.session.as_mut().filter(|it| it.id == response.value) else {
+            return;
+        };
+        let may_move = response.bytes == wire::EXPIRED_EMPTY && !is_wanted;
+        if response.is_call {
+            if may_move && self.slots.is_empty() {
+                session.moves_at = Some(self.first);
+            }
+        } else if [wire::EXPIRED_EMPTY, wire::EXPIRED_HOLDER].contains(&response.bytes)
+            && let Some(slot) = self.slots.get_mut(number.wrapping_sub(self.first) as usize)
+            && slot.is_sent
+        {
+            slot.in_doubt = false;
+            if may_move {
+                session.moves_at = Some(session.moves_at.map_or(number, |at| at.min(number)));
+            }
+        }
+    }
+
     /// Takes the answer to a command. Call [`release`](Commands::release) after the last answer of
     /// a batch.
     #[inline]
@@ -317,6 +349,12 @@ impl<T> Commands<T> {
             // of its own: the oldest command is never out of order, so the retries make progress.
             (Outcome::OutOfOrder, Some(_)) => {
                 self.slow_start = 1;
+                return;
+            }
+            (Outcome::Expired, Some(session))
+                if (session.moves_at).is_some_and(|from| from <= self.first + at as u64) =>
+            {
+                session.has_ended = true;
                 return;
             }
             (Outcome::Expired, Some(session)) => {
@@ -435,6 +473,12 @@ impl<T> Commands<T> {
         }
         self.session
             .take_if(|session| session.ends_at.is_some_and(|end| end <= self.first));
+        let moves_at = self.session.and_then(|session| session.moves_at);
+        if moves_at.is_some_and(|from| from <= self.first) && self.in_flight == 0 {
+            self.session = None;
+            self.cursor = self.first;
+            self.slots.iter_mut().for_each(|slot| slot.in_doubt = false);
+        }
         // Compact the buffer only when half of it is unused, so that the copying is amortized.
         let unused = self.packed.len() - self.bytes();
         if unused >= self.bytes() {

@@ -11,6 +11,7 @@
 //! in which the client leaves A earlier.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use net::channel::{ChannelError, Poller};
@@ -186,8 +187,14 @@ impl<T> Engine<T> {
         (!session.has_ended).then_some(session.id)
     }
 
-    pub(crate) fn want_lease(&mut self) {
-        self.keeper.want_lease();
+    /// Like [`session`](Engine::session), for the caller, who may tie a lock to the id.
+    pub(crate) fn name_session(&self) -> Option<u64> {
+        self.session().inspect(|&id| self.keeper.on_named(id))
+    }
+
+    /// See [`Keeper::want_lease`].
+    pub(crate) fn want_lease(&mut self) -> &Arc<()> {
+        self.keeper.want_lease()
     }
 
     /// The remaining time of the lease of `session`.
@@ -381,6 +388,10 @@ impl<T> Engine<T> {
             if response.outcome == Outcome::NotLeader {
                 self.finder.wanted = Role::Leader;
             }
+            if response.outcome == Outcome::Expired {
+                let is_wanted = self.keeper.is_wanted(response.value);
+                self.commands.on_expired(&response, is_wanted);
+            }
             if response.is_call {
                 self.calls
                     .on_response(&response, now_us, &mut self.keeper.filter(done));
@@ -556,7 +567,7 @@ impl<T> Engine<T> {
                 None => done(tag, Ok((0, &[]))),
             };
         }
-        if let Some(call) = self.keeper.next_call(&self.commands, node, now_us) {
+        if let Some(call) = self.keeper.next_call(&mut self.commands, node, now_us) {
             self.calls.push(None, call, now_us, timeout_us);
         }
     }

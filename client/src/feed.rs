@@ -148,6 +148,17 @@ impl Feed {
     /// item alone has about 64 MiB or more.
     pub async fn next_batch(&mut self) -> Result<FeedBatch, Error> {
         loop {
+            if let Some(batch) = self.fetch().await? {
+                return Ok(batch);
+            }
+        }
+    }
+
+    /// Like [`next_batch`](Feed::next_batch), but returns `None` once a node has accepted the
+    /// position and has no item yet.
+    #[doc(hidden)]
+    pub async fn fetch(&mut self) -> Result<Option<FeedBatch>, Error> {
+        loop {
             let fetch = match &mut self.fetch {
                 Some(fetch) => fetch,
                 None => self.fetch.insert(self.begin_fetch()?),
@@ -170,14 +181,15 @@ impl Feed {
                 .map_err(|_| Error::Failed("the node has sent a malformed batch".into()))?;
             self.detour.take_if(|it| self.position.index() >= it.until);
             if count > 0 {
-                return Ok(FeedBatch {
+                return Ok(Some(FeedBatch {
                     bytes,
                     position: self.position,
-                });
+                }));
             }
-            if self.detour.is_some() && self.position.index() == before {
-                self.ask_next_address(Error::Unavailable("the node lags".into()))?;
+            if self.detour.is_none() || self.position.index() != before {
+                return Ok(None);
             }
+            self.ask_next_address(Error::Unavailable("the node lags".into()))?;
         }
     }
 

@@ -10,13 +10,17 @@
 //! once for each session, and shortens its interval to a sixth of it. If a caller wants a *lease*,
 //! which is the time for which the session is certain to last, the keeper asks after each claim.
 //!
+//! A session of a typed service is closed when it is idle and holds nothing. After the third
+//! keep-alive without a command, the keeper asks the node whether the session holds something. That
+//! keep-alive has acknowledged all commands, so the node that has applied it knows for good. Any
+//! other node may be behind, so the answer counts only on the connection of the keep-alive.
+//!
 //! Invariants:
 //!
 //! - The keeper has at most one call in progress.
-//! - A session's commands are sent only on a connection on which a claim has succeeded. For
-//!   example, after a failover from node A to node B, the retries wait until B has answered a
-//!   claim. The exception is an ended session: its commands are sent, so that they fail with
-//!   `Expired`.
+//! - A session's commands are sent only on a connection on which a claim was answered. For example,
+//!   after a failover from node A to node B, the retries wait until B has answered a claim. That
+//!   holds for an ended session too, whose answers B may still have for their owner.
 //! - A lease counts from before the first attempt of the claim that renewed it. For example, the
 //!   expiry is 30 s, and a claim is queued at second 0 and answered at second 8. The group may have
 //!   applied it at second 0, so the lease of two thirds of the expiry ends at second 20, not at 28.
@@ -24,10 +28,12 @@
 //! A keep-alive passes the requests that are queued in the client and in the node. It cannot pass a
 //! long request or reply on the wire, so the node then repeats the claim on the client's behalf.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use ringraft_session::wire::{Call, Claim, Role, Status};
-use ringraft_session::{LeaseError, keep_alive_interval, lease_time};
+use ringraft_session::{IDLE_KEEP_ALIVES, LeaseError, keep_alive_interval, lease_time};
 
 use crate::commands::{Commands, Session};
 use crate::error::{Done, Error};
@@ -45,7 +51,7 @@ pub(crate) struct Keeper {
     calling: Option<Calling>,
     /// The outcome of the call in `calling`, until [`update`](Keeper::update) takes it.
     answer: Option<Answer>,
-    /// A claim of the session has succeeded on the present connection.
+    /// A claim of the session was answered on the present connection.
     is_owner: bool,
     /// Set once a caller has asked for a lease.
     lease: Option<Box<Lease>>,
@@ -54,6 +60,15 @@ pub(crate) struct Keeper {
     claimed: Option<(u64, Moment)>,
     /// The last session for which a node has told the expiry.
     asked_for: u64,
+    /// The number of the next command, as of the last claim.
+    idle_at: u64,
+    /// The claims in a row that were sent with that number and without a pending command, up to
+    /// [`IDLE_KEEP_ALIVES`].
+    idle_claims: u8,
+    /// The node has just said that the session holds nothing.
+    holds_nothing: bool,
+    /// The last session whose id the caller has asked for.
+    named: AtomicU64,
 }
 
 /// The keeper's call in progress.
@@ -63,6 +78,8 @@ enum Calling {
     Claim { session: u64, sent: Moment },
     /// The question for the expiry. `sent` is the sending time of the claim before it.
     Expiry { session: u64, sent: Moment },
+    /// The close of an idle session.
+    Close,
 }
 
 /// A point in time on both clocks. The monotonic clock stands still while the machine is suspended,
@@ -79,6 +96,8 @@ struct Lease {
     renewed: Option<(u64, Moment)>,
     /// The expiry as of that claim. `None`: the group grants no leases.
     expiry: Option<Duration>,
+    /// Each `SessionLease` has a clone.
+    handles: Arc<()>,
 }
 
 /// The outcome of the keeper's call.
@@ -89,6 +108,7 @@ enum Answer {
         /// The expiry; 0 if sessions never expire.
         after_us: u64,
         has_leases: bool,
+        holds_nothing: bool,
     },
     /// The session has ended.
     Ended,
@@ -109,6 +129,10 @@ impl Keeper {
             lease: None,
             claimed: None,
             asked_for: 0,
+            idle_at: 0,
+            idle_claims: 0,
+            holds_nothing: false,
+            named: AtomicU64::new(0),
         }
     }
 
@@ -121,20 +145,25 @@ impl Keeper {
             (Some(tag), Err(Error::Expired { .. })) => done(tag, Ok((0, &[]))),
             (Some(tag), result) => done(tag, result),
             // A claim's reply has the session's window in four bytes. The reply with the expiry is
-            // empty, or has the byte 1 if the group grants leases.
+            // empty, or has the byte 1 if the group grants leases, and another 1 if the session
+            // holds nothing.
             (None, Ok((id, &[a, b, c, d]))) => {
                 let window = u32::from_le_bytes([a, b, c, d]);
                 self.answer = Some(Answer::Open { id, window });
                 self.is_owner = true;
             }
-            (None, Ok((after_us, flag @ ([] | [1])))) => {
+            (None, Ok((after_us, flag @ ([] | [1] | [1, 1])))) => {
                 let has_leases = !flag.is_empty();
                 self.answer = Some(Answer::Expiry {
                     after_us,
                     has_leases,
+                    holds_nothing: flag.len() == 2,
                 });
             }
-            (None, Err(Error::Expired { .. })) => self.answer = Some(Answer::Ended),
+            (None, Err(Error::Expired { .. })) => {
+                self.answer = Some(Answer::Ended);
+                self.is_owner = true;
+            }
             (None, _) => self.answer = Some(Answer::Other),
         }
     }
@@ -154,12 +183,24 @@ impl Keeper {
         self.due_us = now_us + self.interval_us;
     }
 
-    /// Starts to maintain a lease, with an immediate keep-alive.
-    pub(crate) fn want_lease(&mut self) {
+    /// Starts to maintain a lease, with an immediate keep-alive. The call counts as a use of the
+    /// session, and no session is closed for being idle while a clone of the result exists.
+    pub(crate) fn want_lease(&mut self) -> &Arc<()> {
         if self.lease.is_none() {
-            self.lease = Some(Box::default());
             self.due_us = 0;
         }
+        self.idle_claims = 0;
+        &self.lease.get_or_insert_default().handles
+    }
+
+    pub(crate) fn on_named(&self, session: u64) {
+        self.named.store(session, Ordering::Relaxed);
+    }
+
+    /// Whether the caller may rely on `session`, even if the state machine ties nothing to it.
+    pub(crate) fn is_wanted(&self, session: u64) -> bool {
+        self.named.load(Ordering::Relaxed) == session
+            || (self.lease.as_ref()).is_some_and(|it| Arc::strong_count(&it.handles) > 1)
     }
 
     /// Returns the remaining time of the lease of a session that has not ended, and the time from
@@ -203,7 +244,8 @@ impl Keeper {
                     *session = Some(Session::new(id, window));
                 }
                 let sends_keep_alives = self.interval_us < micros(Duration::MAX);
-                if self.lease.is_some() || sends_keep_alives && self.asked_for != id {
+                let is_idle = self.idle_claims == IDLE_KEEP_ALIVES;
+                if self.lease.is_some() || is_idle || sends_keep_alives && self.asked_for != id {
                     self.claimed = Some((id, sent));
                 }
             }
@@ -215,8 +257,10 @@ impl Keeper {
                 Answer::Expiry {
                     after_us,
                     has_leases,
+                    holds_nothing,
                 },
             ) => {
+                self.holds_nothing = holds_nothing && self.is_owner;
                 let expiry = (after_us > 0).then(|| Duration::from_micros(after_us));
                 self.asked_for = session;
                 if let Some(lease) = &mut self.lease {
@@ -234,7 +278,7 @@ impl Keeper {
 
     /// Whether commands have to wait for a claim on the present connection.
     pub(crate) fn owes_claim(&self, session: Option<Session>) -> bool {
-        !self.is_owner && session.is_some_and(|session| !session.has_ended)
+        !self.is_owner && session.is_some()
     }
 
     /// Returns the keeper's next call, if one is due. The engine queues it without a tag.
@@ -243,7 +287,7 @@ impl Keeper {
     /// session or has not claimed it on this connection. A claim is also due as a keep-alive.
     pub(crate) fn next_call<T>(
         &mut self,
-        commands: &Commands<T>,
+        commands: &mut Commands<T>,
         node: Option<Status>,
         now_us: u64,
     ) -> Option<Call<'static>> {
@@ -256,7 +300,19 @@ impl Keeper {
         }
         if let Some((session, sent)) = self.claimed.take() {
             self.calling = Some(Calling::Expiry { session, sent });
-            return Some(Call::EXPIRY);
+            return Some(Call::expiry_of(session));
+        }
+        if commands.len() > 0 || commands.first != self.idle_at {
+            self.idle_at = commands.first;
+            self.idle_claims = 0;
+        }
+        if std::mem::take(&mut self.holds_nothing)
+            && self.idle_claims == IDLE_KEEP_ALIVES
+            && let Some(session) = commands.session.take_if(|it| !self.is_wanted(it.id))
+        {
+            self.calling = Some(Calling::Close);
+            self.due_us = NEVER;
+            return Some(self.closing_call(session.id));
         }
         let is_unused = std::mem::take(&mut self.is_due);
         let is_needed = commands.len() > 0
@@ -266,11 +322,14 @@ impl Keeper {
                 self.is_owner = false;
                 0
             }
-            Some(session) if !session.has_ended && (is_unused || is_needed && !self.is_owner) => {
+            Some(session) if is_unused && !session.has_ended || is_needed && !self.is_owner => {
                 session.id
             }
             _ => return None,
         };
+        if commands.len() == 0 {
+            self.idle_claims = IDLE_KEEP_ALIVES.min(self.idle_claims + 1);
+        }
         let (us, wall) = (now_us, SystemTime::now());
         let sent = Moment { us, wall };
         self.calling = Some(Calling::Claim { session, sent });

@@ -7,14 +7,13 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ringraft_session::LeaseError;
 
 use crate::client::Client;
-use crate::engine::Engine;
 use crate::pending::{Pending, Promise, block_on};
 
 /// Tells the holder of a lock that its session may end, before the group can give the lock away.
@@ -39,6 +38,8 @@ pub struct SessionLease {
     session: u64,
     /// Set once this handle has told its caller a remaining time, on which the caller may rely.
     reliance: OnceLock<Reliance>,
+    /// Keeps the client from closing an idle session.
+    _handle: Option<Arc<()>>,
 }
 
 /// Marks a holder that relies on the lease. While one exists, a close does not end the session, and
@@ -73,8 +74,10 @@ impl Client {
     /// From this call on, the client sends at least six keep-alives within the group's expiry. The
     /// first lease is valid after two round trips.
     pub fn lease(&self, session: u64) -> SessionLease {
-        self.change(Engine::want_lease);
+        let mut handle = None;
+        self.change(|engine| handle = Some(engine.want_lease().clone()));
         SessionLease {
+            _handle: handle,
             client: self.clone(),
             session,
             reliance: OnceLock::new(),

@@ -82,7 +82,8 @@ impl Options {
     }
 
     /// The interval at which a session without commands is marked as used, by an entry in the log.
-    /// The client lowers it to a sixth of the nodes' `SessionLimits::expire_after`.
+    /// The client lowers it to a sixth of the nodes' `SessionLimits::expire_after`. In a typed
+    /// service, it closes a session that holds nothing after three such entries.
     /// `Duration::MAX`: never. Default: 10 s.
     pub fn keep_alive(self, keep_alive: Duration) -> Self {
         Self { keep_alive, ..self }

@@ -167,7 +167,7 @@ impl Pipeline {
 
     /// Like [`Client::session`](crate::Client::session).
     pub fn session(&self) -> Option<u64> {
-        self.driven.engine(0).session()
+        self.driven.engine(0).name_session()
     }
 
     /// Returns the time for which `session` will not end, for the holder of a lock: see
@@ -188,7 +188,7 @@ impl fmt::Debug for Pipeline {
             f,
             "Pipeline {{ node: {:?}, session: {:?} }}",
             self.node(),
-            self.session()
+            self.driven.engine(0).session()
         )
     }
 }
@@ -295,7 +295,7 @@ impl ClusterPipeline {
         self.pipeline
             .driven
             .engine(*self.slots.get(&group)?)
-            .session()
+            .name_session()
     }
 
     /// Like [`Pipeline::lease`], for the session of a group.

@@ -25,6 +25,12 @@ pub fn keep_alive_interval(expire_after: Duration) -> Duration {
     (expire_after / 6).max(Duration::from_millis(1))
 }
 
+/// In a typed service, a client closes a session that holds nothing after so many keep-alives
+/// without a command, which take up to half of the expiry. So only a command after a longer pause
+/// pays a round trip for a new session.
+#[doc(hidden)]
+pub const IDLE_KEEP_ALIVES: u8 = 3;
+
 /// Why work under the lease of a session has not begun, or was dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -83,7 +83,7 @@ pub mod wire;
 pub use answer::Answer;
 pub use lease::LeaseError;
 #[doc(hidden)]
-pub use lease::{keep_alive_interval, lease_time};
+pub use lease::{IDLE_KEEP_ALIVES, keep_alive_interval, lease_time};
 pub use limits::{MAX_WINDOW, SessionLimits};
 pub use node_id::NodeId;
 #[doc(hidden)]

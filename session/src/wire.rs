@@ -30,6 +30,12 @@ pub const GOODBYE: u8 = 0x83;
 pub const NO_GROUP: u8 = 0x84;
 pub const PONG: u8 = 0x85;
 
+/// The bytes of an `Expired` whose value is the session, from a node that still has the answers of
+/// that session. So no attempt has applied a command that gets this outcome.
+pub const EXPIRED_HOLDER: &[u8] = b"never applied";
+/// The same, for a session that held nothing. Its commands may go on in a new session.
+pub const EXPIRED_EMPTY: &[u8] = b"never applied, and the session held nothing";
+
 /// The most commands in a frame.
 pub const MAX_COMMANDS: usize = 1024;
 /// The most calls that a stream has in flight.
@@ -218,10 +224,16 @@ impl Hold<'_> {
 impl<'a> Call<'a> {
     /// Asks for `SessionLimits::expire_after`, which the node answers at once, in µs or as 0. The
     /// byte 1 follows if sessions have leases. No session has the id 0.
-    pub const EXPIRY: Self = Self::Keep {
-        session: 0,
-        acked_below: 0,
-    };
+    pub const EXPIRY: Self = Self::expiry_of(0);
+
+    /// Like [`EXPIRY`](Self::EXPIRY). A second byte 1 follows if sessions have leases, and the node
+    /// knows that `session` holds nothing.
+    pub const fn expiry_of(session: u64) -> Self {
+        Self::Keep {
+            session: 0,
+            acked_below: session,
+        }
+    }
 
     pub fn encode(&self, id: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&id.to_le_bytes());

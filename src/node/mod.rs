@@ -157,7 +157,7 @@ struct Inner {
     /// Whether its commands and queries begin with the header of a session.
     has_sessions: bool,
     session_expiry: Option<Arc<SessionExpiry>>,
-    command_filter: Option<&'static CommandFilter>,
+    command_filter: Option<CommandFilter>,
     max_entry_bytes: usize,
     inline_bytes: usize,
     max_batch_bytes: usize,
@@ -184,6 +184,7 @@ impl Node {
             session_expiry,
             command_filter,
         } = handles;
+        let is_filtered = command_filter.is_some();
         let inner = Inner {
             has_sessions: shared.identity.machine.kind == Kind::Sessions as u16,
             shared,
@@ -205,7 +206,7 @@ impl Node {
                 timeout_us: micros(config.group.proposal_timeout),
                 max_lag: u32::MAX,
                 is_framed: false,
-                is_filtered: command_filter.is_some(),
+                is_filtered,
             },
         }
     }
@@ -217,6 +218,7 @@ impl Node {
             ingress: self.inner.ingress.clone(),
             ending: self.inner.ending.clone(),
             session_expiry: self.inner.session_expiry.clone(),
+            command_filter: self.inner.command_filter.clone(),
             host: None,
             keeps_running: false,
             ..*self.inner

@@ -1,5 +1,6 @@
 //! The requests that only sessions and the port for clients make: claims and keep-alives.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringraft_session::wire::Claim;
@@ -14,6 +15,7 @@ use crate::request::failure::Failure;
 use crate::request::pending::Pending;
 use crate::request::table::Caller;
 use crate::request::token::Token;
+use crate::state_machine::holders::Holders;
 
 impl Node {
     /// Like [`propose_to`](Node::propose_to). A full link does not refuse a claim.
@@ -70,6 +72,16 @@ impl Node {
     /// The same, if sessions have leases.
     pub(crate) fn lease_expiry(&self) -> Option<Duration> {
         self.inner.session_expiry.as_ref()?.of_leases()
+    }
+
+    /// The holders and the tombstones of sessions, if the node runs a typed service.
+    pub(crate) fn holders(&self) -> Option<&Arc<Holders>> {
+        self.inner.session_expiry.as_ref()?.holders.get()
+    }
+
+    /// Whether `session` is known to hold nothing, in the state that this node has applied.
+    pub(crate) fn holds_nothing(&self, session: u64) -> bool {
+        self.holders().is_some_and(|it| !it.contains(session))
     }
 
     fn submit_keep_alive(

@@ -52,12 +52,16 @@ impl Node {
             .inspect_err(|failure| self.count_failure(failure, caller))
     }
 
-    /// A handle whose caller has done the work of the state machine's filter itself, if that is the
-    /// filter of `app`.
     #[cfg(feature = "typed")]
-    pub(crate) fn unfiltered_for(&self, app: std::any::TypeId) -> Self {
+    pub(crate) fn command_filter(&self) -> Option<&crate::state_machine::CommandFilter> {
+        self.inner.command_filter.as_ref()
+    }
+
+    /// A handle whose caller has done the work of the state machine's filter itself.
+    #[cfg(feature = "typed")]
+    pub(crate) fn unfiltered(&self) -> Self {
         let mut node = self.clone();
-        node.limits.is_filtered = (self.inner.command_filter).is_some_and(|it| it.app != app);
+        node.limits.is_filtered = false;
         node
     }
 
@@ -70,11 +74,11 @@ impl Node {
             Some((Request::Plain | Request::Numbered { .. }, command)) => Some(command),
             _ => None,
         };
-        let Some((filter, command)) = self.inner.command_filter.zip(command) else {
+        let Some((filter, command)) = self.inner.command_filter.as_ref().zip(command) else {
             return request.into();
         };
         let mut filtered = request[..request.len() - command.len()].to_vec();
-        (filter.put)(command, &mut filtered);
+        filter.machine.put(command, &mut filtered);
         filtered.into()
     }
 

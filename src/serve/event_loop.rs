@@ -331,6 +331,11 @@ impl EventLoop {
             match (tag.purpose(), &completion.result) {
                 (Purpose::KeepAlive, _) => {}
                 (_, Err(error)) => answers.error(outbox, tag, error),
+                (Purpose::Client, Ok(_))
+                    if let Some((session, why)) = stream.owner.explain_expiry(completion.reply) =>
+                {
+                    answers.send(outbox, tag, Outcome::Expired, session, why)
+                }
                 (Purpose::Client, Ok(index)) => {
                     answers.reply(outbox, tag, *index, completion.reply)
                 }

@@ -185,17 +185,25 @@ impl Requests {
                 return answers.fail(outbox, tag, "the group has no sessions");
             }
             Call::Claim(claim) => {
-                let proposed = from.group.node_for(true).claim_to(self.queue, tag.0, claim);
-                proposed
-                    .map(|()| from.stream.owner.on_claim(tag.id(), claim, from.now_us))
+                let node = from.group.node_for(true);
+                let owner = &mut from.stream.owner;
+                node.claim_to(self.queue, tag.0, claim)
+                    .map(|()| owner.on_claim(tag.id(), claim, node.holders(), from.now_us))
                     .map_err(RequestError::Propose)
             }
             Call::Open => self.ask_sessions(from.group, tag, Request::Open),
-            Call::Keep { session: 0, .. } => {
+            Call::Keep {
+                session: 0,
+                acked_below: session,
+            } => {
                 let node = &from.group.node;
                 let expire_us = node.session_expiry().map_or(0, micros);
-                let leases = node.lease_expiry().map(|_| 1);
-                return answers.send(outbox, tag, Outcome::Done, expire_us, leases.as_slice());
+                let flags: &[u8] = match node.lease_expiry() {
+                    None => &[],
+                    Some(_) if session != 0 && node.holds_nothing(session) => &[1, 1],
+                    Some(_) => &[1],
+                };
+                return answers.send(outbox, tag, Outcome::Done, expire_us, flags);
             }
             Call::Keep {
                 session,

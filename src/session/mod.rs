@@ -102,8 +102,8 @@ use crate::state_machine::changes::{Changes, damaged};
 use crate::state_machine::forwarding::{self, BuiltIn};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Batch, CapturedState, End, Entry, Service, SessionEnd, StateMachine};
+use crate::state_machine::{CapturedDigest, CommandFilter, SessionExpiry};
 use crate::state_machine::{Checkpoint, CheckpointFlush, DurableState, Kind, Lend};
-use crate::state_machine::{CommandFilter, SessionExpiry};
 use crate::types::{Index, StateDigest, Term};
 
 pub use client::{Session, SessionError, SessionLease, SharedSession};
@@ -179,6 +179,18 @@ impl<S: StateMachine> Sessions<S> {
         }
     }
 
+    /// Lets clients close the idle sessions that hold nothing, and answers retries after an expiry
+    /// (`state_machine/holders.rs`). The wrapped machine has to call `Batch::set_holder`.
+    #[cfg(feature = "typed")]
+    pub(crate) fn with_holders(
+        mut self,
+        holders: Arc<crate::state_machine::holders::Holders>,
+    ) -> Self {
+        let shared = &self.table.metrics.0.expiry.holders;
+        self.table.holders = Some(shared.get_or_init(|| holders).clone());
+        self
+    }
+
     /// A handle that reads this node's session counters from any thread. Take it before the machine
     /// is passed to the node.
     pub fn metrics(&self) -> SessionMetrics {
@@ -201,6 +213,7 @@ impl<S: StateMachine> Sessions<S> {
         let table = snapshot::read(from, self.table.metrics.clone())?;
         restore(&mut self.machine, from)?;
         self.table = table;
+        self.table.restore_holders();
         self.table.publish_limits();
         Ok(())
     }
@@ -275,6 +288,12 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         Ok(StateDigest { value, ..inner })
     }
 
+    /// Leaves the table out. Its stored answers may come from different releases through snapshots,
+    /// so their sizes can differ between sound nodes.
+    fn capture_digest(&self) -> io::Result<CapturedDigest> {
+        self.machine.capture_digest()
+    }
+
     fn settings(&self) -> Vec<Vec<u8>> {
         BuiltIn::Sessions.report(self);
         let mut all = vec![command(Request::SetLimits(self.configured), &[])];
@@ -326,8 +345,12 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         Some(self.table.metrics.0.expiry.clone())
     }
 
-    fn command_filter(&self) -> Option<&'static CommandFilter> {
-        self.machine.command_filter()
+    fn command_filter(&self) -> Option<CommandFilter> {
+        let filter = self.machine.command_filter()?;
+        Some(CommandFilter {
+            is_framed: true,
+            ..filter
+        })
     }
 
     fn new_term(&mut self, term: Term, at: Index, time_us: u64) {
@@ -449,6 +472,7 @@ impl<'a, L: Lend> SessionFilter<'a, L> {
             }
             if self.table.ended.is_empty() {
                 self.finish_current();
+                self.table.publish_holders();
                 return Ok(());
             }
             self.end_sessions(machine)?;
@@ -583,6 +607,13 @@ impl<L: Lend> Lend for SessionFilter<'_, L> {
 
     fn first_timer_set(&mut self) {
         self.outer.first_timer_set();
+    }
+
+    #[cfg(feature = "typed")]
+    fn set_holder(&mut self, is_holder: bool) {
+        if let Some((_, Some(slot))) = &self.current {
+            self.table.set_holder(slot, is_holder);
+        }
     }
 }
 

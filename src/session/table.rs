@@ -29,7 +29,8 @@
 //! - The list from `oldest` to `newest` has each open session once, ordered by the last entry that
 //!   used the session. Eviction and expiry take sessions from the oldest end.
 //! - A session that has ended is never reopened. Its commands are refused with `Expired`, because
-//!   the table no longer knows which of them were applied.
+//!   the table no longer knows which of them were applied. In a typed service, a node may still
+//!   answer a retry from the session's tombstone (`state_machine/holders.rs`).
 //!
 //! # Owners
 //!
@@ -62,6 +63,7 @@ use ringraft_session::{Answer, MAX_WINDOW, Request, Sequence, SessionLimits};
 use super::SessionMetrics;
 use crate::entry::FROM_OWNER;
 use crate::state_machine::Entry;
+use crate::state_machine::holders::{Holders, Tombstone};
 use crate::types::Index;
 use crate::util::clock::micros;
 
@@ -105,6 +107,8 @@ pub(super) struct Session {
     /// The neighbours in the table's list, as positions in `Table::sessions`.
     older: u32,
     newer: u32,
+    /// The session is in `Table::holders`. This is not replicated.
+    is_holder: bool,
 }
 
 /// A long answer, with the session and the number whose slot refers to it.
@@ -169,6 +173,10 @@ pub(super) struct Table {
     /// A client's claim was applied since the bootstrap. From then on, snapshots store the keys.
     pub(super) has_claims: bool,
     pub(super) metrics: SessionMetrics,
+    /// Set for a typed service. It is not replicated, so only replies may depend on it.
+    pub(super) holders: Option<Arc<Holders>>,
+    /// The number of open sessions with `is_holder`.
+    holder_count: u32,
 }
 
 /// Hashes a session id with one multiplication.
@@ -207,6 +215,8 @@ impl Table {
             opened: 0,
             evicted: 0,
             has_claims: false,
+            holders: metrics.0.expiry.holders.get().cloned(),
+            holder_count: 0,
             metrics,
         }
     }
@@ -336,6 +346,19 @@ impl Table {
             }
             return Ok(Answer::Done);
         }
+        // A claim that has only an id stands for an entry at which an operator has skipped the end
+        // of that session. The wrapped machine is not told, and all other sessions stay as they
+        // are.
+        if let Ok(id) = entry.command.try_into().map(u64::from_le_bytes) {
+            self.remove(*self.by_id.get(&id).ok_or(Answer::Expired)?);
+            self.ended.pop();
+            tracing::warn!(
+                index = entry.index,
+                session = id,
+                "end of a session skipped by a repair: the state keeps what the session held"
+            );
+            return Ok(Answer::Done);
+        }
         self.has_claims = true;
         let claim = Claim::decode(entry.command).ok_or(Answer::Malformed)?;
         let session_index = match claim.session {
@@ -378,6 +401,10 @@ impl Table {
     ) -> Result<Option<AnswerSlot>, Answer<'static>> {
         let (id, is_from_owner) = (session & !FROM_OWNER, session & FROM_OWNER != 0);
         let session_index = match self.touch(entry, id, |key| (key != 0) == is_from_owner) {
+            Err(Answer::Expired) => {
+                let answered = self.answer_from_tombstone(id, is_from_owner, sequence, reply);
+                return answered.map(|()| None);
+            }
             // Answer `Expired` instead of `NotOwner`. Release 0.1.1 took the mark for a part of an
             // unknown id, and its logs must replay with the same answers.
             Err(_) if is_from_owner => return Err(Answer::Expired),
@@ -423,6 +450,83 @@ impl Table {
             }
             Stored::Evicted => Err(Answer::NotKept),
         }
+    }
+
+    /// Writes the first answer to a command of a session that has ended, if this node still has it.
+    #[cold]
+    fn answer_from_tombstone(
+        &self,
+        id: u64,
+        is_from_owner: bool,
+        sequence: Sequence,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Answer<'static>> {
+        let holders = self.holders.as_ref().ok_or(Answer::Expired)?;
+        let answer = holders.tombstone(id, |Tombstone { key, answers, .. }| {
+            let at = answers.binary_search_by_key(&sequence, |it| it.0).ok()?;
+            ((*key != 0) == is_from_owner).then(|| answers[at].1.clone())
+        });
+        let answer = answer.ok_or(Answer::Expired)?.ok_or(Answer::NotKept)?;
+        Answer::Applied(&answer).encode(reply);
+        Ok(())
+    }
+
+    /// Records whether the session of the command that is being applied holds something.
+    #[cfg(feature = "typed")]
+    pub(super) fn set_holder(&mut self, slot: &AnswerSlot, is_holder: bool) {
+        self.set_holder_at(slot.session_index, is_holder);
+    }
+
+    fn set_holder_at(&mut self, session_index: u32, is_holder: bool) {
+        let session = &mut self.sessions[session_index as usize];
+        if let Some(holders) = &self.holders
+            && session.is_holder != is_holder
+        {
+            session.is_holder = is_holder;
+            holders.set(session.id, is_holder);
+            if is_holder {
+                self.holder_count += 1;
+            } else {
+                self.holder_count -= 1;
+            }
+        }
+    }
+
+    /// Marks the holders of a table that comes from a snapshot.
+    pub(super) fn restore_holders(&mut self) {
+        let Some(holders) = &self.holders else {
+            return;
+        };
+        let listed = holders.swap_restored(None);
+        let mut ids = std::collections::BTreeSet::new();
+        for (id, &session_index) in &self.by_id {
+            if listed.as_ref().is_none_or(|listed| listed.contains(id)) {
+                self.sessions[session_index as usize].is_holder = true;
+                ids.insert(*id);
+            }
+        }
+        self.holder_count = ids.len() as u32;
+        holders.replace(ids);
+        self.publish_holders();
+    }
+
+    /// Tells the node when to propose an entry that expires a lost holder, and drops old
+    /// tombstones. Call it after each batch.
+    #[inline]
+    pub(super) fn publish_holders(&self) {
+        let Some(holders) = &self.holders else {
+            return;
+        };
+        let used_us = |at: u32| self.sessions.get(at as usize).map_or(0, |it| it.used_us);
+        let after = self.limits.expire_after.filter(|_| self.holder_count > 0);
+        // The oldest session need not be a holder. So wait a little longer than the interval of
+        // keep-alives, after which a live holder has expired that session by itself.
+        holders.set_expiry_us(after.map(micros).map(|after_us| {
+            let oldest_us = used_us(self.oldest).saturating_add(after_us);
+            let quiet_us = used_us(self.newest).saturating_add(after_us / 5);
+            oldest_us.saturating_add(1).max(quiet_us)
+        }));
+        holders.prune(used_us(self.newest));
     }
 
     /// Stores the first answer to a command that [`admit`](Self::admit) has let through. From here
@@ -544,6 +648,7 @@ impl Table {
             slots: Vec::new(),
             older: NONE,
             newer: NONE,
+            is_holder: false,
         };
         let session_index = match self.free.pop() {
             Some(session_index) => {
@@ -577,11 +682,35 @@ impl Table {
         while self.oldest != NONE
             && now_us.saturating_sub(self.sessions[self.oldest as usize].used_us) > after_us
         {
+            self.leave_tombstone(self.oldest, now_us);
             self.evict_oldest();
         }
         if self.evicted != before {
             self.publish();
         }
+    }
+
+    /// Keeps the answers of a session that is about to expire, for the retries of its client.
+    #[cold]
+    fn leave_tombstone(&self, session_index: u32, now_us: u64) {
+        let Some(holders) = &self.holders else {
+            return;
+        };
+        let session = &self.sessions[session_index as usize];
+        let answers = session.stored_answers().map(|(sequence, answer)| {
+            let answer = match answer {
+                Stored::Short { len, bytes } => Some(bytes[..len as usize].into()),
+                Stored::Long(at) => Some(self.long[&at].bytes.clone()),
+                Stored::NotApplied | Stored::Evicted => None,
+            };
+            (sequence, answer)
+        });
+        let tombstone = Tombstone {
+            key: session.key,
+            was_holder: session.is_holder,
+            answers: answers.collect(),
+        };
+        holders.add_tombstone(session.id, tombstone, now_us);
     }
 
     fn evict_oldest(&mut self) {
@@ -598,6 +727,7 @@ impl Table {
 
     /// Ends a session: frees its place and its answers, and adds its id to `ended`.
     fn remove(&mut self, session_index: u32) {
+        self.set_holder_at(session_index, false);
         self.unlink(session_index);
         let session = &mut self.sessions[session_index as usize];
         let slots = std::mem::take(&mut session.slots);

@@ -37,6 +37,8 @@ type Draw = Arc<dyn Fn(&mut Rng) -> Vec<u8> + Send + Sync>;
 ///   and each restored snapshot;
 /// - all nodes give the same reply to a command, and write the same snapshot of the same index;
 /// - a restored snapshot gives the same snapshot again;
+/// - for a machine that [captures its digests](StateMachine::capture_digest), as a typed one does,
+///   the digests are compared in place of the snapshots, and no later command changes a capture;
 /// - every reply to a command or a query is that of a state machine which has applied the same
 ///   commands without any fault, each once and in a batch of its own, and it reflects all that was
 ///   acknowledged before;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::sim::clients::Clients;
 use crate::sim::invariants::raft::RaftChecks;
+use crate::sim::invariants::states::KnownDigests;
 use crate::sim::machine::reference::SharedReference;
 use crate::sim::machine::true_time::Service;
 use crate::sim::operator::Operator;
@@ -21,6 +22,7 @@ pub(crate) struct SimGroup {
     /// The group cannot serve without an operator, and this run has no final repairs.
     pub(crate) awaits_operator: bool,
     pub(crate) raft: RaftChecks,
+    pub(crate) digests: KnownDigests,
     pub(crate) service: Service,
     /// The number of reads that were sent to deposed leaders, by the term of the new one.
     pub(crate) probes: BTreeMap<u64, u32>,
@@ -40,6 +42,7 @@ impl SimGroup {
             awaits_operator: false,
             reference,
             raft: RaftChecks::new(plan.initial_members),
+            digests: KnownDigests::new(),
             service: Service::default(),
             probes: BTreeMap::new(),
             subscriber: MovingSubscriber::at(1),

@@ -46,6 +46,7 @@ pub(crate) mod node;
 mod nodes;
 mod operator;
 mod plan;
+mod release;
 mod rng;
 #[cfg(test)]
 mod scenario_tests;
@@ -73,6 +74,7 @@ pub use self::cluster::Cluster;
 pub use self::counts::Counts;
 pub use self::file::File;
 pub(crate) use self::invariants::Violation;
+pub use self::release::NodeFailure;
 pub use self::rng::Rng;
 pub use self::tasks::{JoinHandle, Time};
 pub use self::test_cluster::TestCluster;

@@ -27,6 +27,7 @@ use crate::runtime::group::Group;
 use crate::runtime::group::member_start::{self, HostCluster};
 use crate::runtime::group::restore::restore_state;
 use crate::runtime::group::rings::RingSizes;
+use crate::runtime::group::service;
 use crate::sim::connections::SimConnections;
 use crate::sim::driver::SimDriver;
 use crate::sim::invariants::wakes::Threads;
@@ -35,7 +36,7 @@ use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::{self, SimDisk};
 use crate::sim::node::{Process, StartFailure, Started};
 use crate::sim::nodes::Replica;
-use crate::state_machine::{EntryStamp, StateMachine, forwarding};
+use crate::state_machine::{EntryStamp, StateMachine, format_of, forwarding};
 use crate::util::clock::Clock;
 use crate::util::rate_limit::Budgets;
 
@@ -65,6 +66,9 @@ pub(crate) struct NodeSetup<'a> {
     pub(crate) created_us: u64,
     pub(crate) rings: RingSizes,
     pub(crate) budgets: Arc<Budgets>,
+    /// The directory records the machine's service, and refuses another one. The simulator's own
+    /// machines need no such check.
+    pub(crate) checks_service: bool,
     /// Called when a flush has ended in the journal.
     pub(crate) on_complete: Option<OnComplete>,
     /// Wakes the thread `disk`, if there is one.
@@ -91,6 +95,7 @@ impl<'a> NodeSetup<'a> {
             created_us: 0,
             rings: RingSizes::of(&config.group),
             budgets: config.host.budgets(),
+            checks_service: false,
             on_complete: None,
             disk: Waker::none(),
             background: None,
@@ -142,9 +147,16 @@ impl SimServer {
         let reached = forwarding::check(machine.as_ref())?;
         let mut options = disk::options(config, setup.created_us);
         options.on_complete = setup.on_complete;
+        if setup.checks_service {
+            service::check_name(machine.as_ref())?;
+            options.machine = format_of(machine.as_ref());
+        }
         let (id, node) = (config.group.id, config.host.id);
         let open = |cluster| Log::open(setup.dir.clone(), options.clone(), cluster, id, node);
         let (log, recovered) = member_start::open_log(config, cluster, open)?;
+        if setup.checks_service {
+            service::check(config, options.machine, &recovered)?;
+        }
         let housekeeping = machine.housekeeping();
         let member = MemberStart::read(config, cluster, &log, &recovered, housekeeping)?;
         let mut state = restore_state(machine.as_mut(), reached, &log, &recovered, config)?;

@@ -1,6 +1,9 @@
 //! A cluster that a test controls: production nodes with a simulated network, disks and clocks, and
 //! no faults but those that the test makes.
 
+mod final_states;
+mod upgrades;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::marker::PhantomData;
@@ -81,9 +84,15 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 /// [`spawn`](Self::spawn), and the sleeps of [`time`](Self::time). The timers and sockets of a
 /// runtime do not, so pass your code a function with which it sleeps.
 ///
+/// The states of a typed service, or of another machine that
+/// [captures its digests](StateMachine::capture_digest), are compared while the test runs, and once
+/// more when the cluster is dropped. So the test fails if the state depends on a clock or on the
+/// order of a `HashSet`, or if its clones share a lock.
+///
 /// # Panics
 /// Each method that lets time pass panics if a node fails, for example because its state machine
-/// does, or if one of the simulator's checks does.
+/// does, or if one of the simulator's checks does. Only the failure of a node that
+/// [runs another release](Self::restart_with) is a value.
 pub struct TestCluster {
     /// Dropped first, since they may have handles of the nodes.
     tasks: Tasks,
@@ -261,12 +270,12 @@ impl TestCluster {
     /// If it does not run now, or there is no such group.
     pub fn node_of(&self, group: usize, id: NodeId) -> Node {
         self.check_group(group);
-        let process = self.world.nodes[Replica {
+        let at = Replica {
             group,
             ..self.replica(id)
-        }]
-        .process
-        .as_ref();
+        };
+        self.check_no_failure(at);
+        let process = self.world.nodes[at].process.as_ref();
         let process = process.unwrap_or_else(|| panic!("node {id} does not run"));
         process.node.with_framing(false)
     }
@@ -486,13 +495,24 @@ impl TestCluster {
         self.tasks.end_host(at.host);
     }
 
-    /// Starts a node again, with what its disk has. Time passes until it runs.
+    /// Starts a node again, with what its disk has and with the release that it had. Time passes
+    /// until it runs.
     pub fn restart(&mut self, id: NodeId) {
-        let at = self.replica(id);
-        for at in self.world.nodes.replicas(at.host) {
+        let host = self.replica(id).host;
+        self.start_host(host);
+        for at in self.world.nodes.replicas(host) {
+            self.check_no_failure(at);
+        }
+    }
+
+    /// Lets time pass until each group on a node runs, or has failed with its release.
+    fn start_host(&mut self, host: usize) {
+        for at in self.world.nodes.replicas(host) {
+            self.check_no_failure(at);
             self.world.nodes[at].start_us = self.world.now_us;
             self.until("the node runs", |world| {
-                world.nodes[at].process.is_some().then_some(())
+                let node = &world.nodes[at];
+                (node.process.is_some() || node.failure().is_some()).then_some(())
             });
         }
     }
@@ -573,10 +593,10 @@ impl TestCluster {
                 return found;
             }
             let is_over = self.turn(last_us);
-            assert!(
-                !is_over,
-                "{LONGEST_WAIT:?} have passed, and not yet: {what}"
-            );
+            if is_over {
+                self.check_no_failures(); // That may be the cause.
+                panic!("{LONGEST_WAIT:?} have passed, and not yet: {what}");
+            }
         }
     }
 
@@ -589,6 +609,11 @@ impl TestCluster {
             self.world.notice_requests();
         }
         let is_idle = sound(self.world.turn(until_us.min(self.tasks.next_us())));
+        for host in self.world.failed_hosts.drain(..) {
+            if self.world.hosts[host].process.is_none() {
+                self.tasks.end_host(host);
+            }
+        }
         let has_woken = self.tasks.advance_to(self.world.now_us);
         is_idle && !has_polled && !has_woken && self.world.now_us >= until_us
     }

@@ -1,11 +1,11 @@
 //! Calls into a state machine.
 
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use crate::error::{StartError, StateMachineError, StateMachineFailure};
-use crate::state_machine::CapturedState;
+use crate::state_machine::{CapturedState, SessionEnd, StateMachine};
 use crate::util::panic::text;
 
 /// Calls user code that may fail or panic.
@@ -15,6 +15,34 @@ pub(crate) fn attempt<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, Stat
         Ok(outcome) => outcome.map_err(|error| StateMachineFailure::Error(Arc::new(error))),
         Err(panic) => Err(StateMachineFailure::Panic(text(&*panic).into())),
     }
+}
+
+/// A panic of `end_session`, on its way through the `apply` of `Sessions`.
+#[derive(Debug)]
+pub(crate) struct EndSessionPanic {
+    pub(crate) session: u64,
+    pub(crate) message: Arc<str>,
+}
+
+impl fmt::Display for EndSessionPanic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { session, message } = self;
+        write!(f, "end_session panicked for session {session}: {message}")
+    }
+}
+
+impl std::error::Error for EndSessionPanic {}
+
+/// Calls `end_session`, and turns its panic into an error that holds an [`EndSessionPanic`].
+pub(crate) fn end_session(
+    machine: &mut dyn StateMachine,
+    end: &mut SessionEnd<'_>,
+) -> io::Result<()> {
+    let session = end.session;
+    catch_unwind(AssertUnwindSafe(|| machine.end_session(end))).map_err(|panic| {
+        let message = text(&*panic).into();
+        io::Error::other(EndSessionPanic { session, message })
+    })
 }
 
 /// Calls the state machine's method `name` while its group opens. A failure prevents the start.

@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::io;
 
 use crate::error::StartError;
-use crate::state_machine::call::at_start;
+use crate::state_machine::call::{self, at_start};
 use crate::state_machine::{Batch, SessionEnd, StateMachine};
 
 thread_local! {
@@ -113,7 +113,7 @@ pub(crate) fn end_session(
     machine: &mut dyn StateMachine,
     end: &mut SessionEnd<'_>,
 ) -> io::Result<()> {
-    machine.end_session(end);
+    call::end_session(machine, end)?;
     if end.has_reached_app || machine.command_filter().is_none() {
         return Ok(());
     }

@@ -5,8 +5,10 @@ mod batch_check;
 pub(crate) mod call;
 pub(crate) mod changes;
 mod checkpoint;
+pub(crate) mod command_list;
 pub(crate) mod election;
 pub(crate) mod forwarding;
+pub(crate) mod holders;
 pub(crate) mod preamble;
 mod session_end;
 mod session_expiry;
@@ -15,7 +17,7 @@ pub(crate) mod timers;
 pub(crate) mod version;
 pub(crate) mod wrapper;
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
@@ -212,6 +214,21 @@ pub trait StateMachine: Send + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Captures the state for a [`digest`](StateMachine::digest) that takes too long for the apply
+    /// thread. Called only if `digest` is unsupported. The capture should be quick, and later
+    /// commands must not change it: it is hashed on another thread, while they are applied.
+    ///
+    /// A group has one capture at a time. The nodes compare their states about once a second, or so
+    /// much more rarely that the digests of all groups take a twentieth of a core on each host.
+    /// A shutdown does not wait for a capture that is being hashed.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::Unsupported`], the default: it is not called again. Any other error or a
+    /// panic, here or in the [`CapturedDigest`], skips one comparison and is logged.
+    fn capture_digest(&self) -> io::Result<CapturedDigest> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// The configuration of this node that decides the results of commands, such as a limit: one
     /// command for each setting, which makes it effective. The node takes care that all nodes apply
     /// the same ones at the same index:
@@ -356,7 +373,7 @@ pub trait StateMachine: Send + 'static {
     /// The check through which the node passes each command before it proposes it. The machine of a
     /// typed service has one, and **a wrapper of it has to forward the call**: otherwise a client
     /// can send a command that stops all nodes. Called when the group opens. Default: none.
-    fn command_filter(&self) -> Option<&'static CommandFilter> {
+    fn command_filter(&self) -> Option<CommandFilter> {
         None
     }
 
@@ -369,7 +386,8 @@ pub trait StateMachine: Send + 'static {
     /// A session was closed, or evicted because it was idle for too long or the table was full:
     /// release what it holds, such as locks and timers. Only called inside
     /// [`Sessions`](crate::session::Sessions), at the same entry on every node, before that entry's
-    /// own command is applied. No later command has this [`Entry::session`]. Default: does nothing.
+    /// own command is applied. No later command has this [`Entry::session`]. A panic stops
+    /// the node, with a fault that names the session. Default: does nothing.
     fn end_session(&mut self, end: &mut SessionEnd<'_>) {
         let _ = end;
     }
@@ -410,13 +428,29 @@ impl Kind {
 }
 
 /// The check of a typed service's commands: see [`StateMachine::command_filter`].
-#[derive(Debug)]
+#[derive(Clone)]
 pub struct CommandFilter {
+    pub(crate) machine: Arc<dyn Filter>,
+    /// The machine is inside `Sessions`, so a command reaches it only behind a header.
+    pub(crate) is_framed: bool,
+}
+
+/// The part of a typed machine that the node calls beside the apply stage.
+pub(crate) trait Filter: Any + Send + Sync {
     /// Appends the bytes for the log in place of a command. It runs on the thread that proposes.
-    pub(crate) put: fn(&[u8], &mut Vec<u8>),
-    /// The type that defines the commands.
-    #[cfg(feature = "typed")]
-    pub(crate) app: TypeId,
+    fn put(&self, command: &[u8], to: &mut Vec<u8>);
+
+    /// The command that records the machine's types in the log. `is_first`: it is for entry 1.
+    fn record(&self, is_first: bool) -> Vec<u8>;
+
+    /// Whether the applied entries lack that command.
+    fn lacks_record(&self) -> bool;
+}
+
+impl std::fmt::Debug for CommandFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CommandFilter")
+    }
 }
 
 /// The service to which a state machine belongs ([`StateMachine::service`]).
@@ -448,6 +482,9 @@ impl std::fmt::Display for Kind {
         })
     }
 }
+
+/// Computes the digest of a captured state ([`StateMachine::capture_digest`]).
+pub type CapturedDigest = Box<dyn FnOnce() -> io::Result<StateDigest> + Send>;
 
 /// Writes a captured state to the snapshot file that it is given. Return the errors of the file
 /// unchanged. An error or a panic costs only this snapshot.

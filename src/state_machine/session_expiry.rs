@@ -1,10 +1,12 @@
 //! The expiry of sessions that is effective. The session table writes it, and any thread reads it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ringraft_session::SessionLimits;
 
+use crate::state_machine::holders::Holders;
 use crate::util::clock::micros;
 
 /// Two values of `SessionLimits::expire_after`, in µs. 0: none.
@@ -13,6 +15,8 @@ pub struct SessionExpiry {
     after_us: AtomicU64,
     /// Set only if sessions have leases.
     of_leases_us: AtomicU64,
+    /// Set before the node starts, if the wrapped machine tells which sessions hold something.
+    pub(crate) holders: OnceLock<Arc<Holders>>,
 }
 
 impl SessionExpiry {

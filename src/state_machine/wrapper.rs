@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 
 use crate::state_machine::{
-    Batch, CapturedState, CommandFilter, DurableState, Kind, Service, SessionEnd, SessionExpiry,
-    StateMachine, mark_without_views,
+    Batch, CapturedDigest, CapturedState, CommandFilter, DurableState, Kind, Service, SessionEnd,
+    SessionExpiry, StateMachine, mark_without_views,
 };
 use crate::types::{Index, StateDigest, Term};
 
@@ -161,12 +161,13 @@ wrapper! {
     pub trait Wrapper {
         fn query(&self, query: &[u8], reply: &mut Vec<u8>);
         fn digest(&self) -> io::Result<StateDigest>;
+        fn capture_digest(&self) -> io::Result<CapturedDigest>;
         fn settings(&self) -> Vec<Vec<u8>>;
         fn housekeeping(&self) -> Vec<Vec<u8>>;
         fn service(&self) -> Service;
         fn newest_version(&self) -> u16;
         fn version_in_force(&self) -> u16;
-        fn command_filter(&self) -> Option<&'static CommandFilter>;
+        fn command_filter(&self) -> Option<CommandFilter>;
         #[doc(hidden)]
         fn kind(&self) -> Kind;
         #[doc(hidden)]

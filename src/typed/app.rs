@@ -1,5 +1,6 @@
 //! The trait that the embedder implements, and the context of an entry.
 
+use std::cell::Cell;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -8,8 +9,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::state_machine::{Batch, SessionEnd};
-use crate::typed::format;
+use crate::typed::output::Outputs;
 use crate::types::{Index, Term};
+
+/// The default of [`App::version_of`].
+pub(super) const DERIVED: u16 = u16::MAX;
 
 /// The replicated state of a service, and what its commands do.
 ///
@@ -22,10 +26,11 @@ use crate::types::{Index, Term};
 /// wait only for `clone`, so keep whatever grows in a collection whose clones share their parts,
 /// such as the maps of the crate `imbl`. A collection of the standard library is copied whole.
 ///
-/// All types are stored as MessagePack, with the names of their fields and variants. A tuple or a
-/// newtype has no names, and can never grow: make the state a struct, and the command an enum. As
-/// in JSON, `Some(None)` and `Some(())` come back as `None`. A message may nest 128 levels deep.
-/// Mark a long `Vec<u8>` with `serde_bytes`, which is many times faster.
+/// All types are stored as MessagePack, with the names of their fields and variants. A tuple has no
+/// names, and can never grow: make the state a struct, and the command an enum. A command or a
+/// snapshot that would not read back as it is, such as one with a `Some(None)`, is refused with the
+/// name of its field. A message may nest 128 levels deep, and the state 10,000. Mark a long
+/// `Vec<u8>` with `serde_bytes`, which is many times faster.
 pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change of the state. The log stores it, so later releases have to read it.
     type Command: Serialize + DeserializeOwned;
@@ -47,9 +52,10 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A shorter one takes effect [in steps](crate::session::SessionLimits::expire_after).
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// The newest version of the commands that this code applies. Raise it by one for a release
-    /// with a new command, a new field or another effect. It takes effect when all members
-    /// have it: see [`StateMachine::newest_version`](crate::StateMachine::newest_version).
+    /// The version of this release. Raise it by one if the state, a command, a reply or an event
+    /// changes its type, or a command has another effect. A node whose types have changed without
+    /// it stops before it applies a command. The version takes effect when all members have it: see
+    /// [`StateMachine::newest_version`](crate::StateMachine::newest_version).
     const VERSION: u16 = 0;
 
     /// Applies a committed command. A command that was retried arrives once.
@@ -69,12 +75,28 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
         let _ = (session, cx);
     }
 
-    /// The [version](Self::VERSION) that has introduced a command, or the newest field that it
-    /// uses. The command carries it, and all nodes [reject](super::Error::Rejected) the command
-    /// until that version is effective. Default: 0.
+    /// [Version](Self::VERSION) `to` takes effect: fill the new fields of the state here. Every
+    /// node calls it once for each version, between the same two commands. A new group, and a node
+    /// that replays its log, call it too, so keep the steps of earlier versions.
+    ///
+    /// Before the call, each field that the last version lacks has its `#[serde(default)]`, whatever
+    /// it held during the rollout. The library does not see a field below `#[serde(tag)]`,
+    /// `untagged` or `flatten`: write such a field only once [`Context::version`] has reached its
+    /// version. Default: does nothing.
+    fn upgrade(&mut self, to: u16) {
+        let _ = to;
+    }
+
+    /// The [version](Self::VERSION) that a command needs, where the library cannot see it. The
+    /// command is [not in force](super::Error::NotInForce) before that version is effective.
+    ///
+    /// The library sees a new variant, and a new field that does not have its default, whatever
+    /// this method returns. It does not see a new meaning of an old value, or the names below
+    /// `#[serde(tag)]`, `untagged` and `flatten`. By default, an upgraded node refuses each command
+    /// with such names until the rollout ends. With this method it relies on your answer.
     fn version_of(command: &Self::Command) -> u16 {
         let _ = command;
-        0
+        DERIVED
     }
 }
 
@@ -83,8 +105,9 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
 pub struct Context<'a, A> {
     entry: EntryFacts,
     effects: &'a mut dyn Effects,
-    /// For the bytes of an event.
-    buffer: &'a mut Vec<u8>,
+    outputs: &'a mut Outputs,
+    /// Whether the session holds something after the command. `None`: as before the command.
+    pub(super) is_holder: Cell<Option<bool>>,
     app: PhantomData<fn(A)>,
 }
 
@@ -109,12 +132,13 @@ impl<'a, A: App> Context<'a, A> {
     pub(super) fn new(
         entry: EntryFacts,
         effects: &'a mut dyn Effects,
-        buffer: &'a mut Vec<u8>,
+        outputs: &'a mut Outputs,
     ) -> Self {
         Self {
             entry,
             effects,
-            buffer,
+            outputs,
+            is_holder: Cell::new(None),
             app: PhantomData,
         }
     }
@@ -140,8 +164,21 @@ impl<'a, A: App> Context<'a, A> {
     /// The session that has proposed the command. Each [`Replica`](super::Replica) has one at a
     /// time. `None` for a timer, for the end of a session, and for a command that a program has
     /// framed without a session.
+    ///
+    /// From this call on, the session counts as the holder of a lock: its replica or client keeps
+    /// it alive while idle, until [`release_session`](Self::release_session). Any other session is
+    /// closed when it is idle, so that the group can quiesce.
     pub fn session(&self) -> Option<u64> {
+        self.is_holder.set(Some(true));
         self.entry.session
+    }
+
+    /// Declares that nothing in the state is tied to the command's [session](Self::session) any
+    /// more, so that its replica or client may close the session when it is idle. All tasks of a
+    /// replica share the session, so check the locks of all of them first. A later call of
+    /// `session`, also by this command, makes it a holder again.
+    pub fn release_session(&mut self) {
+        self.is_holder.set(Some(false));
     }
 
     /// The effective [version](App::VERSION) of the commands.
@@ -151,9 +188,7 @@ impl<'a, A: App> Context<'a, A> {
 
     /// Passes an event to the [watches](super::Replica::watch) on all nodes.
     pub fn emit(&mut self, event: &A::Event) {
-        self.buffer.clear();
-        format::put_or_mark(self.buffer, event);
-        self.effects.emit(self.buffer);
+        self.effects.emit(self.outputs.event(event));
     }
 
     /// Has [`App::on_timer`] called after `delay`, or moves the pending timer with this key. It

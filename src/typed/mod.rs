@@ -40,17 +40,36 @@
 //! inside [`Sessions`](crate::session::Sessions), and a `Replica` is a [`Node`](crate::Node) with
 //! its [session](crate::Node::session) and its [feed](crate::feed).
 
+// `machine.rs` applies the entries, and `replica.rs` is the handle. Between them, `admission.rs`
+// checks each command before it is proposed. `record.rs` and `schema/` compare the types of two
+// releases. `format.rs`, `request.rs`, `snapshot.rs` and `msgpack/` have the stored bytes.
+mod admission;
 mod app;
 mod blocking;
+mod buffer;
+mod client;
 mod error;
 mod format;
+#[doc(hidden)]
+pub mod inspect;
 mod machine;
+mod msgpack;
+mod output;
+mod record;
 mod replica;
+mod request;
+mod schema;
+mod snapshot;
+mod types;
+mod view;
 mod watch;
 
 pub use app::{App, Context};
+pub use client::Client;
 pub use error::Error;
-pub use format::{decode, encode_query};
-pub use machine::{Machine, encode_command, machine};
+pub use format::decode;
+pub use machine::{Machine, machine};
 pub use replica::{Replica, Reply};
+pub use request::{decode_command, encode_command, encode_query};
+pub use ringraft_client::{Cluster, Error as ClientError, Options, SessionLease as ClientLease};
 pub use watch::{Event, Watch};

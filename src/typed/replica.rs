@@ -1,8 +1,8 @@
 //! The async handle of a typed service on one node.
 
-use std::any::TypeId;
+use std::any::Any;
 use std::fmt;
-use std::marker::PhantomData;
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 
@@ -11,12 +11,15 @@ use crate::error::{ShutdownError, StartError};
 use crate::feed::{Position, SubscribeError};
 use crate::node::stopped::Stopped;
 use crate::node::{Consistency, Node};
-use crate::session::{SessionError, SessionLease, SharedSession};
+use crate::session::{Request, SessionError, SessionLease, SharedSession};
+use crate::typed::admission::Admission;
 use crate::typed::app::App;
 use crate::typed::blocking::on_thread;
+use crate::typed::buffer::{Encoded, with_buffer};
 use crate::typed::error::Error;
-use crate::typed::format::{Encoded, decode};
+use crate::typed::format::decode;
 use crate::typed::machine::machine;
+use crate::typed::request::{client_command, client_query};
 use crate::typed::watch::Watch;
 use crate::types::Index;
 
@@ -28,7 +31,15 @@ use crate::types::Index;
 pub struct Replica<A> {
     session: SharedSession,
     node: Node,
-    app: PhantomData<fn(A)>,
+    /// `None`: the node runs another type than `A`, and checks the commands as those of a client.
+    admission: Option<Arc<Admission<A>>>,
+}
+
+/// A command on its way to the session.
+enum Prepared {
+    Ready(Encoded),
+    /// The request of a command that is not in force as far as this node has applied the log.
+    Early(Vec<u8>),
 }
 
 /// The answer of an [`App`].
@@ -51,7 +62,7 @@ impl<T> Reply<T> {
 
 impl<A: App> Replica<A> {
     /// Starts a node, as [`Builder::start`] does, on a thread of its own. `app` is the state before
-    /// the first command, and the same on every node. Requests wait for a leader.
+    /// the first command of a new group. Requests wait for a leader.
     ///
     /// # Errors
     /// [`StartError`]: the node does not run.
@@ -63,11 +74,17 @@ impl<A: App> Replica<A> {
     /// The handle for a node that was started with [`machine`]. Its requests have the
     /// [timeout](Node::with_timeout) of `node`.
     pub fn new(node: Node) -> Self {
+        let filter = node.command_filter().map(|it| it.machine.clone());
+        let admission = filter.and_then(|it| (it as Arc<dyn Any + Send + Sync>).downcast().ok());
+        // With the admission, `propose` seals its commands itself.
+        let session = match admission {
+            Some(_) => node.unfiltered().session(),
+            None => node.session(),
+        };
         Self {
-            // `propose` seals its commands itself.
-            session: node.unfiltered_for(TypeId::of::<A>()).session(),
+            session,
             node,
-            app: PhantomData,
+            admission,
         }
     }
 
@@ -81,11 +98,47 @@ impl<A: App> Replica<A> {
         &'a self,
         command: &A::Command,
     ) -> impl Future<Output = Result<Reply<A::Reply>, Error>> + Send + use<'a, A> {
-        let command = Encoded::sealed_command(A::version_of(command), command);
+        let mut prepared = self.prepare(command);
         async move {
-            let command = command.as_ref().map_err(Error::clone)?;
-            typed(self.session.propose(command.bytes()).await)
+            if let Ok(Prepared::Early(request)) = &prepared {
+                prepared = Box::pin(self.seal_when_caught_up(request)).await;
+            }
+            match &prepared {
+                Ok(Prepared::Ready(command)) => typed(self.session.propose(command.bytes()).await),
+                Ok(Prepared::Early(_)) => unreachable!("the second try is the last one"),
+                Err(error) => Err(error.clone()),
+            }
         }
+    }
+
+    #[inline]
+    fn prepare(&self, command: &A::Command) -> Result<Prepared, Error> {
+        let Some(admission) = &self.admission else {
+            return client_command::<A>(command).map(|it| Prepared::Ready(Encoded::Long(it)));
+        };
+        with_buffer(|sealed| match admission.seal(command, 0, sealed) {
+            Ok(()) => Ok(Prepared::Ready(Encoded::new(sealed))),
+            Err(Error::NotInForce(_)) => client_command::<A>(command).map(Prepared::Early),
+            Err(error) => Err(error),
+        })
+    }
+
+    /// A node that has just started does not know the effective version yet.
+    async fn seal_when_caught_up(&self, request: &[u8]) -> Result<Prepared, Error> {
+        let admission = self.admission.as_ref().expect("it has refused the command");
+        // Any query will do, and the machine refuses this one.
+        let catch_up = |consistency| {
+            self.session
+                .read_framed(&[Request::PLAIN_HEADER], consistency)
+        };
+        catch_up(Consistency::Linearizable).await?;
+        if admission.is_new_group() {
+            // The first leader appends the switch of versions as soon as all members are connected.
+            catch_up(Consistency::Log).await?;
+        }
+        let mut sealed = Vec::new();
+        (admission.seal_request(request, &mut sealed)).map_err(|refusal| refusal.error)?;
+        Ok(Prepared::Ready(Encoded::Long(sealed)))
     }
 
     /// Answers a query from this node's state, once that has what `consistency` requires.
@@ -97,11 +150,34 @@ impl<A: App> Replica<A> {
         query: &A::Query,
         consistency: Consistency,
     ) -> impl Future<Output = Result<Reply<A::QueryReply>, Error>> + Send + use<'a, A> {
-        let query = Encoded::framed_query(query);
+        let query = client_query::<A>(query, true);
         async move {
             let query = query.as_ref().map_err(Error::clone)?;
             typed(self.session.read_framed(query.bytes(), consistency).await)
         }
+    }
+
+    /// Returns a clone of this node's state, once that has what `consistency` requires. Use it for
+    /// a long read: commands wait only for `clone`, and never change the clone.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub async fn view(&self, consistency: Consistency) -> Result<Reply<A>, Error> {
+        let other_type = || Error::Rejected("the node runs a state of another type".into());
+        let ticket = self
+            .admission
+            .as_ref()
+            .ok_or_else(other_type)?
+            .views
+            .ticket();
+        let reply = self
+            .session
+            .read_framed(&ticket.query(), consistency)
+            .await?;
+        Ok(Reply {
+            index: reply.index,
+            value: ticket.take().ok_or_else(other_type)?,
+        })
     }
 
     /// Follows the [events](super::Context::emit) after a position: that of [a
@@ -175,7 +251,7 @@ impl<A> Clone for Replica<A> {
         Self {
             session: self.session.clone(),
             node: self.node.clone(),
-            app: PhantomData,
+            admission: self.admission.clone(),
         }
     }
 }

@@ -5,21 +5,31 @@ use std::fmt;
 use std::future::poll_fn;
 use std::task::Poll;
 
+use ringraft_client::{Feed, FeedBatch};
+use serde::de::DeserializeOwned;
+
 use crate::feed::{FeedEvent, Position, Subscription};
 use crate::typed::app::App;
 use crate::typed::error::Error;
 use crate::typed::format::decode;
 use crate::types::Index;
 
-/// Follows the events of an [`App`], from [`Replica::watch`](super::Replica::watch): each once, in
-/// the same order on every node. A slow watch delays no command, and fails once the log is
-/// compacted past it.
+/// Follows the events of an [`App`], from [`Replica::watch`](super::Replica::watch) or
+/// [`Client::watch`](super::Client::watch): each once, in the same order on every node. A slow
+/// watch delays no command, and fails once the log is compacted past it.
 pub struct Watch<A: App> {
-    subscription: Subscription,
+    source: Source,
     /// The rest of the last batch.
     unread: VecDeque<Event<Result<A::Event, Error>>>,
     /// The position after the last event that was returned.
     position: Position,
+}
+
+enum Source {
+    /// The feed of a node in this process.
+    Node(Box<Subscription>),
+    /// The feed of any node, through its port for clients.
+    Port(Box<Feed>),
 }
 
 /// An event with its place in the log.
@@ -38,17 +48,29 @@ impl<A: App> Watch<A> {
     pub(super) fn new(subscription: Subscription) -> Self {
         Self {
             position: subscription.position(),
-            subscription,
+            source: Source::Node(Box::new(subscription)),
             unread: VecDeque::new(),
         }
     }
 
-    /// Waits for the next event. Cancelling it loses nothing. Far behind the log, it may block
-    /// while the disk fetches entries.
+    /// Fetches once, so that a position that no node has fails here, as it does on a node.
+    pub(super) async fn through_port(feed: Feed) -> Result<Self, Error> {
+        let (position, mut feed) = (feed.position(), Box::new(feed.outputs_only()));
+        let first = feed.fetch().await?;
+        Ok(Self {
+            source: Source::Port(feed),
+            unread: first.iter().flat_map(events_of).collect(),
+            position,
+        })
+    }
+
+    /// Waits for the next event. Cancelling it loses nothing. Far behind the log, the watch of a
+    /// `Replica` may block while the disk fetches entries.
     ///
     /// # Errors
     /// `Watch`: resume from [`position`](Self::position) on another node, or read the state and
     /// watch from that reply. `Decode`: this event is unreadable, and the next call goes on.
+    /// `Client`: no node has answered, and the next call tries the same position again.
     pub async fn next(&mut self) -> Result<Event<A::Event>, Error> {
         loop {
             if let Some(event) = self.unread.pop_front() {
@@ -61,14 +83,18 @@ impl<A: App> Watch<A> {
             }
             // In a backlog, each batch is ready at once.
             yield_now().await;
-            let batch = self.subscription.next_batch().await?;
-            for item in batch.items() {
-                if let FeedEvent::Output(output) = item.event {
-                    self.unread.push_back(Event {
-                        index: item.index,
-                        position: item.position,
-                        value: decode(output),
-                    });
+            match &mut self.source {
+                Source::Node(subscription) => {
+                    for item in subscription.next_batch().await?.items() {
+                        if let FeedEvent::Output(output) = item.event {
+                            let event = decoded(item.index, item.position, output);
+                            self.unread.push_back(event);
+                        }
+                    }
+                }
+                Source::Port(feed) => {
+                    let batch = feed.next_batch().await?;
+                    self.unread.extend(events_of(&batch));
                 }
             }
         }
@@ -77,11 +103,34 @@ impl<A: App> Watch<A> {
     /// The position from which a watch on any node resumes. It also moves past entries without
     /// events, so store it now and then if events are rare.
     pub fn position(&self) -> Position {
-        if self.unread.is_empty() {
-            self.subscription.position()
-        } else {
-            self.position
+        match &self.source {
+            _ if !self.unread.is_empty() => self.position,
+            Source::Node(subscription) => subscription.position(),
+            Source::Port(feed) => feed.position(),
         }
+    }
+}
+
+fn events_of<T: DeserializeOwned>(
+    batch: &FeedBatch,
+) -> impl Iterator<Item = Event<Result<T, Error>>> {
+    batch.items().filter_map(|item| match item.event {
+        ringraft_client::FeedEvent::Output(output) => {
+            Some(decoded(item.index, item.position, output))
+        }
+        _ => None,
+    })
+}
+
+fn decoded<T: DeserializeOwned>(
+    index: Index,
+    position: Position,
+    output: &[u8],
+) -> Event<Result<T, Error>> {
+    Event {
+        index,
+        position,
+        value: decode(output),
     }
 }
 

@@ -3,11 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::util::clock::Clock;
+use crate::util::job_thread::JobThread;
 use crate::util::shared_window::SharedWindows;
 use crate::util::volume::Volume;
 
 /// The bytes of this time may be moved at once after a pause. Also the longest turn of one user.
 const BURST_US: u64 = 20_000;
+/// The captured digests of a host may use one part in this many of a core.
+pub(crate) const DIGEST_TIME_FACTOR: u64 = 20;
 
 /// The limits that the groups of a host share.
 #[derive(Debug)]
@@ -17,6 +20,10 @@ pub(crate) struct Budgets {
     /// Snapshots that are sent to followers, and backups.
     pub(crate) sending: RateLimit,
     pub(crate) scrubbing: RateLimit,
+    /// Captured digests. Its "bytes" are microseconds of CPU time.
+    pub(crate) digesting: RateLimit,
+    /// Computes those digests, one at a time.
+    pub(crate) digest_thread: JobThread,
     pub(crate) windows: SharedWindows,
     pub(crate) volume: Volume,
 }
@@ -31,6 +38,8 @@ impl Budgets {
             writing: limit(snapshot_bytes_per_second.unwrap_or(0)),
             sending: limit(snapshot_bytes_per_second.unwrap_or(0)),
             scrubbing: limit(scrub_bytes_per_second),
+            digesting: limit(1_000_000 / DIGEST_TIME_FACTOR),
+            digest_thread: JobThread::default(),
             windows: SharedWindows::default(),
             volume: Volume::default(),
         }

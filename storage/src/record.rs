@@ -21,6 +21,9 @@ use crate::{checksum, run_payload};
 /// Length of the header before the payload, in bytes.
 pub const HEADER_LEN: usize = 56;
 
+/// The offset of the token in the header.
+pub(crate) const TOKEN_AT: usize = 40;
+
 /// The version of a record with one entry.
 pub const VERSION: u8 = 1;
 
@@ -49,6 +52,22 @@ pub const KIND_CLAIM: u8 = 9;
 
 /// The kind of the entry that a restore appends to a backup. It ends all sessions.
 pub const KIND_RESTORED: u8 = 10;
+
+/// The ids of sessions are below this.
+pub(crate) const SKIPPABLE_SESSIONS: u64 = 1 << 53;
+
+/// The token of the skipped entry `index` that also skips the end of `session`. It has the low bits
+/// of the index, because the other entries of a run have nearly the same token.
+pub(crate) fn skip_token(index: u64, session: u64) -> u64 {
+    1 << 63 | (index & 0x3FF) << 53 | session
+}
+
+/// The session whose end an operator has skipped at this entry, if there is one.
+pub fn skipped_session(header: &Header) -> Option<u64> {
+    let session = header.token % SKIPPABLE_SESSIONS;
+    (header.kind == KIND_SKIPPED && header.token == skip_token(header.index, session))
+        .then_some(session)
+}
 
 /// The longest payload that the format allows, in bytes (1 GiB).
 pub const MAX_PAYLOAD: usize = 1 << 30;
@@ -215,7 +234,7 @@ fn encode_header(header: &Header, len: usize) -> [u8; HEADER_LEN] {
     out[16..24].copy_from_slice(&header.term.to_le_bytes());
     out[24..32].copy_from_slice(&header.time_us.to_le_bytes());
     out[32..40].copy_from_slice(&header.proposer.0.to_le_bytes());
-    out[40..48].copy_from_slice(&header.token.to_le_bytes());
+    out[TOKEN_AT..48].copy_from_slice(&header.token.to_le_bytes());
     out[48] = header.kind;
     out[49] = VERSION;
     out
@@ -313,7 +332,7 @@ fn header_of(bytes: &[u8]) -> Header {
         term: u64_at(bytes, 16),
         time_us: u64_at(bytes, 24),
         proposer: Proposer(u64_at(bytes, 32)),
-        token: u64_at(bytes, 40),
+        token: u64_at(bytes, TOKEN_AT),
         kind: bytes[48],
     }
 }

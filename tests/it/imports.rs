@@ -106,7 +106,8 @@ const LAYERS: &[Layers] = &[
         sources: "cli/src",
         order: &[
             "lag new_file out",
-            "probe table target",
+            "msgpack probe table target",
+            "typed",
             "admin dump repair verify",
             "backup info top",
             "snapshot",

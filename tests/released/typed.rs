@@ -20,7 +20,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use ringraft::feed::Position;
-use ringraft::typed::{self, App, Context, Error, Replica};
+use ringraft::typed::{self, App, Context, Replica};
 use ringraft::{Builder, Consistency, Member, Node, NodeId};
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
@@ -272,7 +272,7 @@ fn write_round(replica: &Replica<Shop>, round: u32) -> usize {
     change(Change::Restock);
     change(Change::Lock(round));
     let rejected = block_on(replica.node().session().propose(b"no command")).expect("answered");
-    assert_eq!(typed::decode::<bool>(&rejected.bytes), Err(Error::Rejected));
+    assert_eq!(rejected.bytes, [0, 0]);
 
     let short_timer = u64::from(round);
     for (key, delay) in [

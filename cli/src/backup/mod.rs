@@ -404,7 +404,10 @@ pub(crate) fn show(file: &Path, json: bool, out: &mut Output) -> Result<Conditio
 fn describe(backup: &Backup, from: &str) -> String {
     let (file, group, last) = (backup.path.display(), backup.group_id, backup.last.index);
     let bytes = out::bytes(backup.bytes);
-    format!("{file}: backup of group {group}{from} up to entry {last}, {bytes}, sound")
+    format!(
+        "{file}: backup of group {group}{from} up to entry {last}, {bytes}, sound {}",
+        out::BY_CHECKSUMS
+    )
 }
 
 fn as_json(backup: &Backup) -> Value {
@@ -420,6 +423,7 @@ fn as_json(backup: &Backup) -> Value {
         "membership": out::membership(&backup.last.membership),
         "machine": out::machine(backup.last.machine),
         "sound": true,
+        "checked": "checksums",
     })
 }
 

@@ -3,6 +3,7 @@
 
 mod all;
 mod backup;
+mod failing_snapshots;
 mod faults;
 mod fleet;
 mod identity;
@@ -14,6 +15,7 @@ mod placement;
 mod probe;
 mod replicas;
 mod running;
+mod typed;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -752,7 +754,8 @@ fn snapshots_are_read_to_the_end() {
     let output = node.text(&["snapshot", "info"], 0);
     assert!(names.iter().all(|name| output.contains(name)), "{output}");
     assert!(
-        output.contains("index 40, term 2") && output.contains("SOUND: 2 of 2"),
+        output.contains("index 40, term 2")
+            && output.contains("SOUND: 2 of 2 (the checksums match"),
         "{output}"
     );
     assert!(output.contains("members 2 (n2:7100), sound"), "{output}");

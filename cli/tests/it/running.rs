@@ -47,6 +47,18 @@ impl StateMachine for SlowToOpen {
     fn query(&self, _query: &[u8], _reply: &mut Vec<u8>) {}
 }
 
+/// The builder of a node without peers, and its address.
+pub(super) fn sole_member(dir: &std::path::Path) -> (ringraft::Builder, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("bound").to_string();
+    let members = vec![ringraft::Member::voter(NodeId(1), &addr)];
+    let builder = ringraft::Node::builder(NodeId(1), dir, members)
+        .segment_bytes(1 << 20)
+        .max_entry_bytes(64 << 10)
+        .listener(listener);
+    (builder, addr)
+}
+
 /// Three nodes with their addresses, the leader last.
 fn three(dir: &std::path::Path) -> Vec<(u32, String, ringraft::Node)> {
     let listeners = [1, 2, 3].map(|id| (id, TcpListener::bind("127.0.0.1:0").expect("a port")));

@@ -8,6 +8,9 @@
 //! - When nothing was applied for a while, the last entry. All nodes of an idle group end there,
 //!   also a node that has just started. This digest comes before the group quiesces, and no timer
 //!   is left afterwards.
+//!
+//! A digest of the state that is computed from a capture costs far more, and so has a schedule of
+//! its own (`captured_digests.rs`).
 
 use std::io;
 
@@ -16,10 +19,12 @@ use storage::record::Record;
 
 use crate::config::group::GroupConfig;
 use crate::error::Fault;
+use crate::flow::apply::captured_digests::CapturedDigests;
 use crate::flow::apply::state::State;
 use crate::flow::links::context::StartState;
 use crate::flow::links::shared::Shared;
 use crate::flow::links::shared::digests::{Digests, OwnDigests};
+use crate::flow::links::wakers::Wakers;
 use crate::types::{Index, StateDigest};
 use crate::util::clock::micros;
 use crate::wire::digest::OutputDigest;
@@ -31,7 +36,7 @@ const SECOND_US: u64 = 1_000_000;
 const NEVER: u64 = u64::MAX;
 
 pub(crate) struct DigestTrigger {
-    /// There is nothing to compare: neither a digest of the state, nor an output.
+    /// There is nothing to compare here: neither `StateMachine::digest`, nor an output.
     is_off: bool,
     /// The log time of the last digest index, in seconds.
     second: u64,
@@ -44,12 +49,15 @@ pub(crate) struct DigestTrigger {
     has_state: bool,
     /// The sum of the outputs begins after this entry.
     outputs_after: Index,
+    /// Set if the machine captures its digests.
+    captured: Option<Box<CapturedDigests>>,
     network: Waker,
+    apply: Waker,
 }
 
 impl DigestTrigger {
     /// The first digest is due at once, and shows whether the state machine has any.
-    pub(crate) fn new(config: &GroupConfig, start: &StartState, network: Waker) -> Self {
+    pub(crate) fn new(config: &GroupConfig, start: &StartState, wakers: &Wakers) -> Self {
         let before_quiescence_us = config.rest_after.map_or(NEVER, micros) / 4;
         Self {
             is_off: false,
@@ -59,7 +67,9 @@ impl DigestTrigger {
             idle_us: before_quiescence_us.min(micros(config.election_timeout) / 2),
             has_state: true,
             outputs_after: start.feed_records_after,
-            network,
+            captured: None,
+            network: wakers.network.clone(),
+            apply: wakers.apply.clone(),
         }
     }
 
@@ -71,7 +81,34 @@ impl DigestTrigger {
     }
 
     pub(super) fn deadline_us(&self) -> u64 {
+        let captured = self.captured.as_ref();
         self.due_us
+            .min(captured.map_or(NEVER, |it| it.deadline_us()))
+    }
+
+    #[inline]
+    pub(super) fn has_work(&self, digests: &Digests, state: &State) -> bool {
+        self.begins_to_compare(digests, state)
+            || self.captured.as_ref().is_some_and(|it| it.has_result())
+    }
+
+    #[cfg(feature = "sim")]
+    pub(super) fn captured(&mut self) -> Option<&mut CapturedDigests> {
+        self.captured.as_deref_mut()
+    }
+
+    /// Captures the state if that is due. Returns the last entry of the next batch, at most `last`.
+    #[inline]
+    pub(super) fn between_intervals(
+        &mut self,
+        shared: &Shared,
+        state: &State,
+        last: Index,
+    ) -> Index {
+        match &mut self.captured {
+            Some(captured) => captured.before_batch(shared, state, last),
+            None => last,
+        }
     }
 
     /// The sum of the outputs begins anew after entry `index`.
@@ -123,14 +160,26 @@ impl DigestTrigger {
         }
     }
 
-    /// Takes a digest when the state machine has become idle.
+    /// Takes the digests that are due by the time, and passes on one that was computed.
     #[inline]
-    pub(super) fn when_idle(
+    pub(super) fn poll(
         &mut self,
         shared: &Shared,
         state: &mut State,
         now_us: u64,
     ) -> Result<(), Fault> {
+        self.when_idle(shared, state, now_us)?;
+        if let Some(captured) = &mut self.captured
+            && captured.poll(shared, state, now_us)
+        {
+            self.network.wake();
+        }
+        Ok(())
+    }
+
+    /// Takes a digest when the state machine has become idle.
+    #[inline]
+    fn when_idle(&mut self, shared: &Shared, state: &mut State, now_us: u64) -> Result<(), Fault> {
         if self.begins_to_compare(&shared.digests, state) {
             self.is_off = false;
             self.due_us = now_us;
@@ -150,7 +199,7 @@ impl DigestTrigger {
 
     /// Whether a group without digests of its state has turned out to have outputs.
     #[inline]
-    pub(super) fn begins_to_compare(&self, digests: &Digests, state: &State) -> bool {
+    fn begins_to_compare(&self, digests: &Digests, state: &State) -> bool {
         self.is_off && has_outputs(digests, state)
     }
 
@@ -162,8 +211,7 @@ impl DigestTrigger {
             self.is_off = true;
             self.due_us = NEVER;
         }
-        // Before the first entry each node has its own settings.
-        if (of_state.is_some() || has_outputs) && index >= state.contained().max(1) {
+        if (of_state.is_some() || has_outputs) && state.is_comparable() {
             let outputs = OutputDigest {
                 after: self.outputs_after,
                 sum: state.effects().feed.output_sum(),
@@ -171,7 +219,7 @@ impl DigestTrigger {
             let own = OwnDigests {
                 index,
                 state: of_state,
-                outputs,
+                outputs: Some(outputs),
             };
             shared.digests.push(state.writer(), own);
             self.network.wake();
@@ -190,7 +238,10 @@ impl DigestTrigger {
         let mut digest = state.guard("digest", |machine| machine.digest())?;
         match &mut digest {
             Ok(digest) => digest.value ^= state.effects().timers.digest(),
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => self.has_state = false,
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                self.has_state = false;
+                self.captured = CapturedDigests::start(shared, state, self.idle_us, &self.apply);
+            }
             Err(error) => {
                 let ((node, group), index) = (shared.ids(), state.applied());
                 tracing::debug!(node, group, index, "state not compared: {error}");

@@ -17,7 +17,7 @@ use crate::state_machine::SessionExpiry;
 use crate::util::clock::micros;
 
 /// No session has this id.
-const PROBE: Request = Request::Keep {
+pub(super) const PROBE: Request = Request::Keep {
     session: 0,
     acked_below: 0,
 };

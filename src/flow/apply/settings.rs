@@ -8,8 +8,6 @@
 //!   proposed, so a change that a stop has interrupted is made again. A node that has run without
 //!   settings has no file, and proposes all its settings. An expiry of sessions takes several
 //!   commands (`expiry_steps.rs`).
-//!
-//! A list of commands is encoded as `length: u32 │ command` for each.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +28,7 @@ use crate::request::pending::Pending;
 use crate::request::table::{Caller, WAITING_CALLER};
 use crate::state_machine::SessionExpiry;
 use crate::state_machine::call::at_start;
+use crate::state_machine::command_list::{commands, encode, split_first};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{Effects, End, Entry, Kind, Lend, StateMachine};
 use crate::util::clock::micros;
@@ -53,26 +52,6 @@ pub(crate) fn check_length(machine: &dyn StateMachine) -> Result<(), StartError>
         });
     }
     Ok(())
-}
-
-fn encode<'a>(commands: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut out = Vec::new();
-    for command in commands {
-        out.extend_from_slice(&(command.len() as u32).to_le_bytes());
-        out.extend_from_slice(command);
-    }
-    out
-}
-
-/// The first command of a list, and the rest.
-fn split_first(list: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = list.split_first_chunk()?;
-    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
-}
-
-fn commands(list: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let all = std::iter::successors(split_first(list), |(_, rest)| split_first(rest));
-    all.map(|(command, _)| command)
 }
 
 /// The settings that a node without the file already had. `Sessions` has always had its limits,
@@ -153,9 +132,7 @@ impl OwnSettings {
                 steps,
                 pending: None,
                 due_us: 0,
-                pause_us: micros(config.group.heartbeat_interval()),
-                timeout_us: micros(config.group.proposal_timeout),
-                propose: propose.clone(),
+                sender: SettingSender::new(propose, config),
                 record: Box::new(move || record(&first, &configured)),
             })
         });
@@ -200,9 +177,7 @@ struct Change {
     pending: Option<Pending>,
     /// When to look for the answer, or try again.
     due_us: u64,
-    pause_us: u64,
-    timeout_us: u64,
-    propose: ManySender<Proposal>,
+    sender: SettingSender,
     /// Records in the file that all settings are applied.
     record: Box<dyn Fn() + Send>,
 }
@@ -211,7 +186,7 @@ impl Change {
     /// Returns whether the change is over.
     #[cold]
     fn advance(&mut self, shared: &Shared, now_us: u64) -> bool {
-        self.due_us = now_us + self.pause_us;
+        self.due_us = now_us + self.sender.pause_us;
         let (node, group) = shared.ids();
         let pending = self.pending.take();
         match pending.map(|pending| pending.wait_timeout(Duration::ZERO)) {
@@ -241,13 +216,31 @@ impl Change {
             return true;
         };
         if shared.leader().is_some() && shared.stop() == Stop::No {
-            self.pending = self.send(&shared.requests, command, now_us);
+            self.pending = self.sender.send(&shared.requests, command, now_us);
         }
         false
     }
+}
+
+/// Proposes settings from the apply stage.
+pub(super) struct SettingSender {
+    /// The time between two looks for an answer.
+    pub(super) pause_us: u64,
+    timeout_us: u64,
+    propose: ManySender<Proposal>,
+}
+
+impl SettingSender {
+    pub(super) fn new(propose: &ManySender<Proposal>, config: &Config) -> Self {
+        Self {
+            pause_us: micros(config.group.heartbeat_interval()),
+            timeout_us: micros(config.group.proposal_timeout),
+            propose: propose.clone(),
+        }
+    }
 
     /// `None`: there is no capacity.
-    fn send(&self, requests: &Requests, command: &[u8], now_us: u64) -> Option<Pending> {
+    pub(super) fn send(&self, requests: &Requests, command: &[u8], now_us: u64) -> Option<Pending> {
         let caller = Caller {
             sink: WAITING_CALLER,
             tag: 0,

@@ -13,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use storage::entries::EntryReader;
-use storage::record::Header;
+use storage::record::{Header, skipped_session};
 use storage::{Dir, Membership, Reader, SnapshotMeta, StorageError};
 
 use crate::entry::{
@@ -31,7 +31,8 @@ use crate::flow::links::writers::ApplyWriter;
 use crate::life_cycle::members::is_taken_back;
 use crate::request::failure::Failure;
 use crate::request::token::Token;
-use crate::state_machine::call::attempt;
+use crate::state_machine::call::{EndSessionPanic, attempt};
+use crate::state_machine::command_list::encode;
 use crate::state_machine::forwarding::{self, Reached};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::upgrade;
@@ -123,6 +124,16 @@ impl State {
     /// The last entry in the machine's own files, or else the last applied entry.
     pub(super) fn contained(&self) -> Index {
         self.applied.max(self.replays_to)
+    }
+
+    /// Whether other nodes have this state after the same entry. Before the first entry each node
+    /// has its own settings.
+    pub(super) fn is_comparable(&self) -> bool {
+        self.applied >= self.contained().max(1)
+    }
+
+    pub(super) fn machine(&self) -> &dyn StateMachine {
+        self.machine.as_deref().expect("it is not being restored")
     }
 
     pub(super) fn effects(&self) -> &Effects {
@@ -224,6 +235,17 @@ impl State {
                     ..*header
                 };
                 self.apply_list(shared, &claim, ONE_EMPTY_COMMAND)?;
+            }
+            KIND_SKIPPED
+                if shared.identity.machine.kind == Kind::Sessions as u16
+                    && let Some(session) = skipped_session(header) =>
+            {
+                let claim = Header {
+                    kind: KIND_CLAIM,
+                    ..*header
+                };
+                let list = encode([&session.to_le_bytes()[..]].into_iter());
+                self.apply_list(shared, &claim, &list)?;
             }
             KIND_QUERY | KIND_SKIPPED | KIND_RESTORED => {}
             KIND_SKIPPED_TIMER => _ = self.effects.timers.fire(header.token, time_us),
@@ -423,5 +445,16 @@ pub(super) fn machine_fault(
     index: Index,
     failure: StateMachineFailure,
 ) -> Fault {
+    if let StateMachineFailure::Error(error) = &failure
+        && let Some(panic) = error
+            .get_ref()
+            .and_then(|it| it.downcast_ref::<EndSessionPanic>())
+    {
+        let failure = StateMachineFailure::Panic(panic.message.clone());
+        return Fault::StateMachine(StateMachineError {
+            session: Some(panic.session),
+            ..StateMachineError::new("end_session", index, failure)
+        });
+    }
     Fault::StateMachine(StateMachineError::new(call, index, failure))
 }

@@ -20,7 +20,7 @@ use crate::event::event_log;
 use crate::event::notifier::Changes;
 use crate::flow::append::Append;
 use crate::flow::apply::Apply;
-use crate::flow::apply::settings;
+use crate::flow::apply::{record, settings};
 use crate::flow::consensus::{self, Consensus};
 use crate::flow::links::context::{Context, StartState};
 use crate::flow::links::handoff::peer_files::UpdateRequest;
@@ -61,7 +61,7 @@ pub(crate) struct Handles {
     pub(crate) takes_commands: bool,
     /// `StateMachine::session_expiry`
     pub(crate) session_expiry: Option<Arc<SessionExpiry>>,
-    pub(crate) command_filter: Option<&'static CommandFilter>,
+    pub(crate) command_filter: Option<CommandFilter>,
 }
 
 impl<D: Dir> Group<D> {
@@ -103,11 +103,17 @@ impl<D: Dir> Group<D> {
         };
         let is_on_disk = machine.durable().is_some();
         let settings = settings::configured(&*machine);
+        // A node that starts from a snapshot never writes entry 1.
+        let record = match state.meta.index {
+            0 => record::for_first_entry(&*machine, config),
+            _ => Vec::new(),
+        };
         let (shared, cell_writers) = Shared::new(
             &context,
             &state,
             &*machine,
             settings,
+            record,
             table.clone(),
             readers,
         );

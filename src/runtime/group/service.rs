@@ -26,7 +26,7 @@ pub(crate) fn check_name(machine: &dyn StateMachine) -> Result<(), StartError> {
 
 /// Checks that this state machine, or an earlier version of it, has made the directory and the
 /// newest snapshot in it.
-pub(in crate::runtime) fn check(
+pub(crate) fn check(
     config: &Config,
     given: MachineFormat,
     recovered: &Recovered,

@@ -107,7 +107,8 @@ impl Session {
     /// The keep-alives need no thread and no runtime. Call this method again after a change of
     /// [`nodes`](Self::nodes).
     pub fn keep_alive_every(&mut self, interval: Duration) {
-        self.keeper.start(&self.requester.nodes, Some(interval));
+        self.keeper
+            .start(&self.requester.nodes, Some(interval), None);
     }
 
     /// Returns the session's lease, for the holder of a lock. This call starts the keep-alives,

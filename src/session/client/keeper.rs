@@ -11,15 +11,20 @@
 //! For example, sessions expire after 6 s, and the state machine of node A is 10 s behind the log.
 //! A task that waited for each answer would leave gaps of 10 s in the log, and the session would
 //! expire. With a keep-alive every second, the session survives.
+//!
+//! **In a typed service, an idle session that holds nothing is closed**
+//! (`state_machine/holders.rs`). A keep-alive without commands in flight acknowledges all earlier
+//! commands, so none of them can be applied after it. Once a node has applied that keep-alive, the
+//! node therefore knows for good whether those commands have made the session a holder.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::slice;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use ringraft_session::{Answer, Request, keep_alive_interval};
+use ringraft_session::{Answer, IDLE_KEEP_ALIVES, Request, Sequence, keep_alive_interval};
 
 use crate::error::ProposeError;
 use crate::node::Node;
@@ -43,6 +48,18 @@ const TIMEOUT_INTERVALS: u32 = 4;
 /// session, and rare keep-alives make it evict the sessions of lost clients first.
 const INTERVAL_WITHOUT_EXPIRY: Duration = Duration::from_secs(60);
 
+/// A client that opens another session whenever it needs one.
+pub(super) trait Reopens: Send + Sync {
+    /// The number of the client's next command, if no command is in flight.
+    fn idle_at(&self) -> Option<Sequence>;
+
+    /// Closes `session`, unless the program relies on it, or has begun command `next`.
+    fn close_idle(&self, session: u64, next: Sequence);
+
+    /// The group has reported that `session` has ended.
+    fn forget(&self, session: u64);
+}
+
 /// The keep-alives and the lease of one session. Dropping the keeper ends both, but does not close
 /// the session.
 #[derive(Debug)]
@@ -64,11 +81,23 @@ impl Keeper {
     }
 
     /// Starts keep-alives through each of `nodes`, in place of any earlier ones. Without an
-    /// `interval`, a task uses a sixth of the effective expiry.
-    pub(super) fn start(&mut self, nodes: &[Node], interval: Option<Duration>) {
+    /// `interval`, a task uses a sixth of the effective expiry. With a `client`, the session is
+    /// closed when it is idle and holds nothing.
+    pub(super) fn start(
+        &mut self,
+        nodes: &[Node],
+        interval: Option<Duration>,
+        client: Option<Weak<dyn Reopens>>,
+    ) {
         let start = |node: &Node| {
-            let lease_state = self.lease_state.clone();
-            Background::start(keep(node.borrowed(), self.session, lease_state, interval))
+            let (lease_state, client) = (self.lease_state.clone(), client.clone());
+            Background::start(keep(
+                node.borrowed(),
+                self.session,
+                lease_state,
+                interval,
+                client,
+            ))
         };
         self.tasks = nodes.iter().map(start).collect();
     }
@@ -85,7 +114,7 @@ impl Keeper {
     /// Returns the session's lease, and starts the keep-alives if none run.
     pub(super) fn lease(&mut self, nodes: &[Node]) -> SessionLease {
         if self.tasks.is_empty() {
-            self.start(nodes, None);
+            self.start(nodes, None, None);
         }
         SessionLease::new(self.lease_state.clone(), nodes)
     }
@@ -104,15 +133,16 @@ async fn keep(
     session: u64,
     lease_state: Arc<LeaseState>,
     interval: Option<Duration>,
+    client: Option<Weak<dyn Reopens>>,
 ) -> Option<()> {
-    let (mut request, acked_below) = (Vec::new(), 0);
-    Request::Keep {
-        session,
-        acked_below,
-    }
-    .encode(&mut request);
+    let client = || client.as_ref()?.upgrade();
+    let mut request = Vec::new();
+    // The client's next number at the last keep-alive, if the client was idle then, and the number
+    // of keep-alives that were sent since it became idle.
+    let mut idle_at = None;
+    let mut idle_count = 0;
     let nodes = slice::from_ref(&node);
-    let mut in_flight: Vec<(SendTime, Pending)> = Vec::new();
+    let mut in_flight: Vec<(SendTime, Option<Sequence>, Pending)> = Vec::new();
     while !lease_state.has_ended() && !node.has_left() {
         let by_expiry = || node.session_expiry().map(keep_alive_interval);
         let interval = (interval.or_else(by_expiry)).unwrap_or(INTERVAL_WITHOUT_EXPIRY);
@@ -125,10 +155,22 @@ async fn keep(
         let timeout = interval
             .saturating_mul(TIMEOUT_INTERVALS)
             .max(node.timeout());
+        let next = client().and_then(|client| client.idle_at());
+        if std::mem::replace(&mut idle_at, next) != next {
+            idle_count = 0;
+        }
+        request.clear();
+        Request::Keep {
+            session,
+            acked_below: next.unwrap_or(0),
+        }
+        .encode(&mut request);
         let sent = SendTime::now(nodes);
         let mut pause = match node.framed().with_timeout(timeout).keep_alive(&request) {
             Ok(pending) => {
-                in_flight.push((sent, pending));
+                idle_count = IDLE_KEEP_ALIVES.min(idle_count + 1);
+                let closes_at = next.filter(|_| idle_count == IDLE_KEEP_ALIVES);
+                in_flight.push((sent, closes_at, pending));
                 after(TICKS)
             }
             Err(ProposeError::Stopped) => break,
@@ -137,18 +179,29 @@ async fn keep(
         // Handle the answers to all keep-alives in flight, until the next one is due.
         poll_fn(|context| {
             let mut at = 0;
-            while let Some((sent, pending)) = in_flight.get_mut(at) {
-                let (sent, Poll::Ready(outcome)) = (*sent, Pin::new(pending).poll(context)) else {
+            while let Some((_, _, pending)) = in_flight.get_mut(at) {
+                let Poll::Ready(outcome) = Pin::new(pending).poll(context) else {
                     at += 1;
                     continue;
                 };
-                drop(in_flight.remove(at));
+                let (sent, closes_at, _) = in_flight.remove(at);
                 match outcome {
                     Ok(reply) if Answer::decode(&reply.bytes) == Answer::Done => {
                         lease_state.renew(sent, nodes);
+                        if let Some(next) = closes_at
+                            && node.holds_nothing(session)
+                            && let Some(client) = client()
+                        {
+                            client.close_idle(session, next);
+                        }
                     }
                     // Any other answer says that the session is gone, or belongs to another client.
-                    Ok(_) => lease_state.end(),
+                    Ok(_) => {
+                        lease_state.end();
+                        if let Some(client) = client() {
+                            client.forget(session);
+                        }
+                    }
                     // The newest keep-alive has failed, so repeat it at the next tick. Do not
                     // repeat it early after a timeout (`Unknown`): the node is slow, and more load
                     // would not help.

@@ -81,6 +81,8 @@ pub struct SessionLease {
     nodes: Arc<[Node]>,
     /// Set by the first call of `remaining`, whose caller relies on the lease from then on.
     holder: OnceLock<Holder>,
+    /// A clone of `LeaseState::handles`.
+    _handle: Arc<()>,
 }
 
 /// Counts as one holder of the lease while it exists. It delays the close of the session, at most
@@ -123,6 +125,8 @@ pub(super) struct LeaseState {
     has_ended: AtomicBool,
     /// The number of [`Holder`]s.
     holders: AtomicUsize,
+    /// Each [`SessionLease`] has a clone.
+    handles: Arc<()>,
     /// Notified when the lease is renewed or ends, when the last holder of an ended lease is
     /// dropped, and when a node stops.
     changed: Signal,
@@ -181,6 +185,11 @@ impl LeaseState {
         self.has_ended.load(SeqCst)
     }
 
+    /// Whether the program has a [`SessionLease`] of this session.
+    pub(super) fn has_handles(&self) -> bool {
+        Arc::strong_count(&self.handles) > 1
+    }
+
     /// Ends the lease. Returns how long a close still has to wait at most: zero without holders,
     /// and otherwise the time until the session could expire.
     pub(super) fn revoke(&self, nodes: &[Node]) -> Duration {
@@ -220,6 +229,7 @@ impl SessionLease {
         let nodes = nodes.iter().map(Node::borrowed).collect();
         let holder = OnceLock::new();
         Self {
+            _handle: lease_state.handles.clone(),
             lease_state,
             nodes,
             holder,

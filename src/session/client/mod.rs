@@ -49,7 +49,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `shared.rs` | `SharedSession`, and the rule for when a command may take a new number |
-//! | `opener.rs` | opens the session of a `SharedSession`, and a new one after it has ended |
+//! | `opener.rs` | opens the session of a `SharedSession`, and a new one after it has ended or was idle |
 //! | `window.rs` | hands out sequence numbers, and queues the futures that find none free |
 //! | `in_flight.rs` | records how far each command has got |
 //! | `timer.rs` | the one timer task: wakes late commands, and calls the reaper |

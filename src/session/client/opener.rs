@@ -11,18 +11,26 @@
 //! - There is no keeper while an opening runs.
 //! - After [`Opener::close`] there is never a keeper again. If an opening succeeds after the close,
 //!   its session is closed at once.
+//!
+//! In a typed service the opener also closes a session that is idle and holds nothing
+//! (`keeper.rs`). No command may go into that session, where it could get a lock that nobody keeps
+//! alive. So a command first takes its number, and then reads `id` again. The opener first clears
+//! `id`, and then reads the window's next number. All these accesses are sequentially consistent.
+//! So either the command waits for a new session, or the opener sees the command and restores `id`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ringraft_session::Sequence;
 use storage::lock::Mutex;
 
 use crate::error::ProposeError;
 use crate::node::Node;
 use crate::session::client::background::run_in_background;
 use crate::session::client::error::SessionError;
-use crate::session::client::keeper::{Closing, Keeper, close_in_background};
+use crate::session::client::in_flight::InFlight;
+use crate::session::client::keeper::{Closing, Keeper, Reopens, close_in_background};
 use crate::session::client::lease::SessionLease;
 use crate::session::client::requester::Requester;
 use crate::session::client::signal::Signal;
@@ -41,6 +49,8 @@ pub(super) struct Opener {
     pub(super) nodes: Vec<Node>,
     /// The timeout of one opening.
     timeout: Duration,
+    /// The nodes tell which sessions hold something.
+    closes_idle: bool,
 }
 
 #[derive(Default)]
@@ -59,6 +69,20 @@ struct State {
     openings: u64,
     /// The error of the opening that has ended last, if it has failed.
     error: Option<SessionError>,
+    /// The client's commands. Set before the first of them takes a number.
+    in_flight: Option<Arc<InFlight>>,
+    /// The last session whose id the program has asked for. The program may tie a lock to that id.
+    named: u64,
+}
+
+impl State {
+    fn idle_at(&self) -> Option<Sequence> {
+        let Some(in_flight) = &self.in_flight else {
+            return Some(1);
+        };
+        let acked_below = in_flight.window.acked_below();
+        (in_flight.window.next() == acked_below).then_some(acked_below)
+    }
 }
 
 impl Opener {
@@ -70,6 +94,7 @@ impl Opener {
             changed: Signal::default(),
             nodes: nodes.iter().map(Node::borrowed).collect(),
             timeout,
+            closes_idle: nodes.iter().any(|node| node.holders().is_some()),
         }
     }
 
@@ -77,7 +102,24 @@ impl Opener {
     /// have ended that session already: the answer to the command will say so.
     #[inline]
     pub(super) fn id(&self) -> u64 {
-        self.id.load(Ordering::Acquire)
+        self.id.load(Ordering::SeqCst)
+    }
+
+    /// Like [`id`](Self::id), for the program. The session is not closed for being idle.
+    pub(super) fn name(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.named = self.id();
+        state.named
+    }
+
+    /// Whether a command that has taken its number may still go into `session`.
+    #[inline]
+    pub(super) fn admits(&self, session: u64) -> bool {
+        !self.closes_idle || self.id() == session
+    }
+
+    pub(super) fn set_in_flight(&self, in_flight: Arc<InFlight>) {
+        self.state.lock().in_flight = Some(in_flight);
     }
 
     pub(super) fn window(&self) -> u32 {
@@ -134,7 +176,8 @@ impl Opener {
         let mut requester = Requester::<Await>::new(self.nodes.clone(), self.timeout, 0);
         let mut opened = requester.open().await;
         if let Ok((keeper, _)) = &mut opened {
-            keeper.start(&self.nodes, None);
+            let client: Weak<dyn Reopens> = Arc::<Self>::downgrade(&self);
+            keeper.start(&self.nodes, None, self.closes_idle.then_some(client));
         }
         let mut state = self.state.lock();
         assert!(state.is_opening, "an opening ends that has not begun");
@@ -214,5 +257,31 @@ impl Opener {
             state.is_closed || state.closing.is_none(),
             "a close was not asked for"
         );
+    }
+}
+
+impl Reopens for Opener {
+    fn idle_at(&self) -> Option<Sequence> {
+        self.state.lock().idle_at()
+    }
+
+    fn close_idle(&self, session: u64, next: Sequence) {
+        let mut state = self.state.lock();
+        let is_unwanted = |it: &Keeper| it.session == session && !it.lease_state.has_handles();
+        if state.named == session || !state.keeper.as_ref().is_some_and(is_unwanted) {
+            return;
+        }
+        self.id.store(0, Ordering::SeqCst);
+        if state.idle_at() != Some(next) {
+            return self.id.store(session, Ordering::SeqCst);
+        }
+        let keeper = state.keeper.take().expect("it was checked under the lock");
+        self.assert_consistent(&state);
+        drop(state);
+        close_in_background(&self.nodes, 0, keeper.closing(), self.timeout);
+    }
+
+    fn forget(&self, session: u64) {
+        self.on_end(session);
     }
 }

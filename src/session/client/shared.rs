@@ -17,7 +17,8 @@
 //! - The session has ended, and the answer is `Expired`. If no attempt is in doubt, the command
 //!   starts again in a new session, and the caller notices nothing. Otherwise the caller gets
 //!   `Expired { in_doubt: true }`, because the new session would not recognise the command as a
-//!   retry.
+//!   retry. In a typed service, the session's tombstone (`state_machine/holders.rs`) removes the
+//!   doubt.
 //!
 //! A new session continues the sequence numbers of the old one, so that only the id changes, and
 //! the window and the timer stay. For example, the first command of the second session may have the
@@ -139,9 +140,10 @@ impl SharedSession {
     }
 
     /// The id of the current session. It is 0 while no session is open: before the first command,
-    /// between two sessions, and after [`close`](Self::close).
+    /// between two sessions, and after [`close`](Self::close). A typed service keeps a session
+    /// whose id was read, even if it is idle and holds nothing.
     pub fn id(&self) -> u64 {
-        self.0.opener.id()
+        self.0.opener.name()
     }
 
     /// Applies `command` exactly once and returns the wrapped machine's answer. Retries on the
@@ -258,9 +260,10 @@ impl SharedSession {
 }
 
 impl Commands {
-    fn new(main: &Requester<Await>, window: u32) -> Self {
-        let window = Window::new(1, window.clamp(1, MAX_WINDOW) as usize);
+    fn new(main: &Requester<Await>, opener: &Opener) -> Self {
+        let window = Window::new(1, opener.window().clamp(1, MAX_WINDOW) as usize);
         let in_flight = Arc::new(InFlight::new(window));
+        opener.set_in_flight(in_flight.clone());
         let node_timers = main.nodes.iter().map(|node| {
             let interval = probe_interval(node, main.timeout).min(LONGEST_PROBE_INTERVAL);
             NodeTimer::new(node, main.timeout, interval)
@@ -285,7 +288,7 @@ impl Inner {
                 session = Box::pin(opener.open(deadline)).await?;
                 has_waited = true;
             }
-            let new = || Commands::new(main, opener.window());
+            let new = || Commands::new(main, opener);
             let commands = self.commands.get_or_init(new);
             let permit = match commands.in_flight.window.try_take() {
                 Some(permit) => permit,
@@ -295,6 +298,9 @@ impl Inner {
                     queued.await.map_err(SessionError::Refused)?
                 }
             };
+            if !opener.admits(session) {
+                continue;
+            }
             let numbered = Numbered {
                 session,
                 sequence: permit.sequence,
@@ -453,7 +459,8 @@ impl Numbered {
                 outcome => outcome?,
             };
             in_doubt |= answered.in_doubt;
-            answered.in_doubt = in_doubt;
+            answered.in_doubt =
+                in_doubt && !self.was_never_applied(in_flight, requester, &answered);
             if Answer::decode(&answered.reply.bytes) != Answer::TooFar {
                 return Ok(answered);
             }
@@ -469,6 +476,24 @@ impl Numbered {
                 });
             }
         }
+    }
+
+    /// Whether the answer proves that no attempt was applied. A node that has the tombstone of the
+    /// session gives the first answer of an applied command instead of `Expired`, unless the client
+    /// has finished the command's number.
+    fn was_never_applied(
+        &self,
+        in_flight: &InFlight,
+        requester: &Requester<Await>,
+        answered: &Answered,
+    ) -> bool {
+        let has_tombstone = |node: &Node| {
+            let key = (node.holders()).and_then(|it| it.tombstone(self.session, |it| Some(it.key)));
+            key == Some(0)
+        };
+        Answer::decode(&answered.reply.bytes) == Answer::Expired
+            && !in_flight.window.is_finished(self.sequence)
+            && requester.nodes.iter().all(has_tombstone)
     }
 
     /// Turns the session table's answer into the result of [`Inner::send`].
@@ -503,6 +528,6 @@ impl Drop for Inner {
 
 impl fmt::Debug for SharedSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SharedSession {}", self.id())
+        write!(f, "SharedSession {}", self.0.opener.id())
     }
 }

@@ -10,6 +10,7 @@
 //! | `bounds` | `purged <= older snapshot`, `purged <= applied <= committed`, `durable <= written`; rings and tables keep their limits |
 //! | `events` | the events of a node tell whom it follows, and its committed members |
 //! | `quiesce` | a quiescent group has no timer; no follower stays quiescent without its leader |
+//! | `states` | the captured digests of an entry are equal; no later entry changes a capture |
 //! | `standstill` | simulated time advances, so every run ends |
 //! | `wakes` | a thread polls each group that has work; a fault ends only its group |
 //!
@@ -27,6 +28,7 @@ pub(crate) mod quiesce;
 pub(crate) mod raft;
 pub(crate) mod seen;
 pub(crate) mod standstill;
+pub(crate) mod states;
 pub(crate) mod wakes;
 
 use std::fmt;

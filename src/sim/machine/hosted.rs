@@ -25,7 +25,8 @@ use crate::state_machine::forwarding::{self, Reached};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::version::upgrade;
 use crate::state_machine::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, End, Entry, Lend, StateMachine,
+    Batch, CapturedDigest, CapturedState, Checkpoint, CheckpointFlush, DurableState, End, Entry,
+    Lend, StateMachine,
 };
 use crate::types::{Index, NodeId, StateDigest, Term};
 
@@ -103,6 +104,9 @@ impl<M: StateMachine> HostedMachine<M> {
         let Some(restored) = self.restored.take() else {
             return Ok(());
         };
+        if compares_captures(&self.machine) {
+            return Ok(());
+        }
         let mut bytes = Vec::new();
         self.machine.snapshot()?(&mut bytes)?;
         if bytes != restored {
@@ -114,6 +118,12 @@ impl<M: StateMachine> HostedMachine<M> {
         }
         Ok(())
     }
+}
+
+/// Whether the states of a machine are compared by captured digests (`world/states.rs`). The bytes
+/// of its snapshots may then depend on the order of a hash map.
+pub(crate) fn compares_captures(machine: &dyn StateMachine) -> bool {
+    machine.capture_digest().is_ok()
 }
 
 /// The last entry of a state on disk, by the index of its checkpoint and its stored changes.
@@ -303,6 +313,10 @@ impl<M: StateMachine> StateMachine for HostedMachine<M> {
 
     fn digest(&self) -> io::Result<StateDigest> {
         self.machine.digest()
+    }
+
+    fn capture_digest(&self) -> io::Result<CapturedDigest> {
+        self.machine.capture_digest()
     }
 
     fn new_term(&mut self, term: Term, at: Index, time_us: u64) {

@@ -15,6 +15,7 @@ use storage::lock::Mutex;
 
 use crate::session::{Answer, Request, Sessions};
 use crate::sim::file::File;
+use crate::sim::machine::hosted::compares_captures;
 use crate::sim::machine::hosted::{Surroundings, last_in};
 use crate::sim::machine::model::{ModelMachine, op_of};
 use crate::sim::machine::reference::{
@@ -27,8 +28,8 @@ use crate::sim::plan::{SessionWorkload, Workload};
 use crate::sim::rng::{digest, mix};
 use crate::state_machine::timers::Timers;
 use crate::state_machine::{
-    Batch, CapturedState, Checkpoint, CheckpointFlush, DurableState, End, Entry, Kind, Lend,
-    StateMachine,
+    Batch, CapturedDigest, CapturedState, Checkpoint, CheckpointFlush, DurableState, End, Entry,
+    Kind, Lend, StateMachine,
 };
 use crate::types::{Index, NodeId, StateDigest, Term};
 use crate::util::clock::micros;
@@ -523,8 +524,13 @@ impl StateMachine for RecordingMachine {
         self.machine.digest()
     }
 
+    fn capture_digest(&self) -> io::Result<CapturedDigest> {
+        self.machine.capture_digest()
+    }
+
     fn snapshot(&mut self) -> io::Result<CapturedState> {
         let machine = self.machine.snapshot()?;
+        let compares_bytes = !compares_captures(&*self.machine);
         let (node, applied, reference) = (
             self.recorder.node,
             self.recorder.applied,
@@ -533,9 +539,11 @@ impl StateMachine for RecordingMachine {
         Ok(Box::new(move |out| {
             let mut state = Vec::new();
             machine(&mut state)?;
-            reference
-                .lock()
-                .check_snapshot(node, applied, digest(&state));
+            if compares_bytes {
+                reference
+                    .lock()
+                    .check_snapshot(node, applied, digest(&state));
+            }
             out.write_all(&applied.to_le_bytes())?;
             let (count, piece) = filler(applied);
             for _ in 0..count {

@@ -33,11 +33,13 @@ use crate::sim::invariants::logs::{DurableState, LogModel};
 use crate::sim::invariants::quiesce::SeenQuiescence;
 use crate::sim::invariants::seen::SeenNode;
 use crate::sim::invariants::standstill::Spins;
+use crate::sim::invariants::states::StateChecks;
 use crate::sim::invariants::wakes::Chosen;
 use crate::sim::machine::recorder::MachineDisk;
 use crate::sim::node::clock::NodeClock;
 use crate::sim::node::disk::{SimDisk, SimStages};
 use crate::sim::node::task::Task;
+use crate::sim::release::{NodeFailure, Release};
 use crate::types::NodeId;
 
 /// A reply in flight to a client: the operation's number and the outcome.
@@ -82,6 +84,7 @@ pub(crate) struct Process {
     pub(crate) events: Subscriber,
     pub(crate) quiescence: SeenQuiescence,
     pub(crate) subscription: Option<Subscription>,
+    pub(crate) states: StateChecks,
     /// A driver runs `stages`, and asks them for their work and their deadline.
     is_driven: bool,
 }
@@ -145,6 +148,7 @@ impl Process {
             events: Subscriber::new(stages.consensus.core()),
             quiescence: SeenQuiescence::default(),
             subscription: None,
+            states: StateChecks::default(),
             is_driven,
             stages,
             background,
@@ -356,6 +360,8 @@ pub(crate) struct SimNode {
     pub(crate) process: Option<Process>,
     /// The disk of its state machine, which survives restarts too.
     pub(crate) machine_disk: MachineDisk,
+    /// Set once a test has replaced the group's machine on this node.
+    pub(crate) release: Option<Release>,
     /// See `Builder::generation`.
     pub(crate) generation: u16,
     /// Number of starts so far.
@@ -424,6 +430,11 @@ impl SimNode {
         let lost = self.lost_log.iter().map(|(log, durable)| (log, *durable));
         let logs = lost.chain([(&self.seen.log, self.durable())]);
         logs.map(move |(model, durable)| LogCopy { id, model, durable })
+    }
+
+    /// The failure of its release, until the test has taken it.
+    pub(crate) fn failure(&self) -> Option<&NodeFailure> {
+        self.release.as_ref()?.failure.as_ref()
     }
 
     /// The process of a node that runs.

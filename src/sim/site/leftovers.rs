@@ -162,7 +162,7 @@ impl Site<'_> {
             let view = ReadOnly::of(dir.disk.clone());
             let found = inspect_in(&view).ok().filter(|_| dir.history.is_some());
             if let Some(Ok(Skippable::NotReceived { order, .. })) =
-                found.map(|it| skippable(&view, &it, SKIPPED_INDEX))
+                found.map(|it| skippable(&view, &it, SKIPPED_INDEX, None))
             {
                 order.order(&dir.disk).expect("no fault is armed");
             }

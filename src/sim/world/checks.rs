@@ -48,6 +48,9 @@ impl World<'_> {
             Task::Reply if work > 0 => self.check_reference(at.group)?,
             _ => {}
         }
+        if task == Task::Apply && !self.nodes[at].is_left_behind {
+            self.follow_state(at)?;
+        }
         if task == Task::Consensus {
             self.check_quiescence(at)?;
             self.note_true_time(at);

@@ -21,6 +21,7 @@ mod quiesce;
 mod requests;
 mod reset;
 pub(crate) mod restart;
+pub(crate) mod states;
 mod time;
 
 use crate::flow::links::shared::Stop;
@@ -60,6 +61,8 @@ pub(crate) struct World<'a> {
     pub(crate) trace: Trace<'a>,
     /// No more faults are injected.
     pub(crate) fault_free: bool,
+    /// The hosts on which a release has failed, until the test has ended their tasks.
+    pub(crate) failed_hosts: Vec<usize>,
     order: Rng,
     pub(crate) rng: Rng,
 }
@@ -121,6 +124,7 @@ impl<'a> World<'a> {
             faults,
             counts: Counts::default(),
             fault_free: false,
+            failed_hosts: Vec::new(),
             order: rng.fork(),
             rng: node_rng,
             plan,

@@ -25,6 +25,7 @@ use crate::sim::node::task::ALL_TASKS;
 use crate::sim::node::{ArmedFaults, Damage, Process, SimNode, StartFailure, Started};
 use crate::sim::nodes::Replica;
 use crate::sim::plan::{RunPlan, lower_limits};
+use crate::sim::release::NodeFailure;
 use crate::sim::rng::Rng;
 use crate::sim::server::{NodeSetup, ServerSetup, SimServer};
 use crate::sim::world::{World, trace};
@@ -150,7 +151,8 @@ impl World<'_> {
             let Applied { term, time_us, .. } = *reference.lock().entry(index)?;
             Some((index, EntryStamp { term, time_us }))
         });
-        let machine: Box<dyn StateMachine> = match &group.workload.embedded {
+        let release = node.release.as_ref().map(|release| &release.machine);
+        let machine: Box<dyn StateMachine> = match release.or(group.workload.embedded.as_ref()) {
             Some(source) => (source.0)(),
             None => Box::new(RecordingMachine::new(
                 (at.id(), node.starts),
@@ -169,6 +171,7 @@ impl World<'_> {
             last_applied,
             rings: self.plan.rings,
             on_complete: Some(on_complete),
+            checks_service: group.workload.embedded.is_some(),
             ..NodeSetup::new(&config, dir, machine, self.rng.next())
         };
         let server = self.hosts[at.host].process.as_ref().expect("it runs");
@@ -350,6 +353,9 @@ impl World<'_> {
     /// A node did not start. It tries again later, unless its damage is permanent.
     fn on_failed_start(&mut self, at: Replica, error: &StartFailure) -> CheckResult {
         trace!(self, at => "does not start: {error}");
+        if self.keep_failure(at, NodeFailure::Start(error.to_string())) {
+            return Ok(());
+        }
         let now_us = self.now_us;
         let node = &mut self.nodes[at];
         node.start_us = now_us + self.rng.around(self.plan.fault_duration_us);
@@ -397,6 +403,19 @@ impl World<'_> {
         )
     }
 
+    /// Keeps the failure of a node for the test, which alone starts the node again. Returns false
+    /// if the node has no release of its own.
+    fn keep_failure(&mut self, at: Replica, failure: NodeFailure) -> bool {
+        let node = &mut self.nodes[at];
+        let Some(release) = &mut node.release else {
+            return false;
+        };
+        release.failure = Some(failure);
+        node.start_us = u64::MAX;
+        self.failed_hosts.push(at.host);
+        true
+    }
+
     /// Replaces a damaged disk with the copy from before the damage. `false` without a copy.
     fn restore_backup(&mut self, at: Replica) -> bool {
         let node = &mut self.nodes[at];
@@ -424,6 +443,8 @@ impl World<'_> {
         }
         // The stage may have sent something before it failed.
         self.check_promises(at)?;
+        let may_be_refusal = !matches!(fault, Fault::Diverged { .. } | Fault::Panic { .. });
+        let is_kept = may_be_refusal && self.keep_failure(at, NodeFailure::Fault(fault.clone()));
         let node = &mut self.nodes[at];
         // Only the disk of the journal may end other groups than its own.
         let (mut armed, of_host) = (node.armed, self.hosts[at.host].disk.armed);
@@ -443,7 +464,7 @@ impl World<'_> {
             | Fault::Network(_)
             | Fault::Panic { .. } => false,
         };
-        if !expected {
+        if !expected && !is_kept {
             violation(
                 "no fault without a cause",
                 format!("node {} stops: {fault}", at.id()),
@@ -701,6 +722,7 @@ impl SimNode {
             disk,
             machine_disk: MachineDisk::default(),
             process: None,
+            release: None,
             generation: 0,
             starts: 0,
             seen: SeenNode::default(),

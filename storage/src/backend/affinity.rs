@@ -70,7 +70,7 @@ pub(super) fn set_cores_of_workers(cores: impl Iterator<Item = usize>) -> std::i
 }
 
 /// Wraps the work of a thread that the calling thread is about to start.
-pub(super) fn unpinned<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+pub fn unpinned<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     #[cfg(target_os = "linux")]
     let cores = BEFORE_PINNING.get();
     move || {

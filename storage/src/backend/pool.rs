@@ -40,8 +40,8 @@
 //! | io_uring's workers, for five threads that submit | 20 for each core, up to 320; without io_uring, a pool of 32 |
 //!
 //! On top come a thread for each snapshot in transfer, 31 during `Builder::start_all`, and the
-//! threads of `own_apply_thread`, callbacks and ports. If a pool gets no thread at all, the groups
-//! wait for each other.
+//! threads of `own_apply_thread`, captured digests, callbacks and ports. If a pool gets no thread
+//! at all, the groups wait for each other.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};

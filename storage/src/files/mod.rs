@@ -11,6 +11,7 @@
 //! | `heal` | `data_loss` | durable data that was lost and is not refetched yet |
 //! | `excluded` | `exclusion` | why the node takes no part |
 //! | `settings` | `settings` | what the state machine was configured with |
+//! | `failed-session` | `failed_session` | the session at whose end the state machine has panicked |
 //! | `holds` | `holds` | the named subscribers for which the log is kept |
 //! | `clock` | `clock` | how log time stood to the clocks of the node |
 //! | `timers` | `timers` | nothing: it says that the state machine uses timers |
@@ -25,6 +26,7 @@ pub(crate) mod commit;
 pub(crate) mod creation;
 pub(crate) mod data_loss;
 pub(crate) mod exclusion;
+pub(crate) mod failed_session;
 pub(crate) mod generation;
 pub(crate) mod holds;
 pub(crate) mod host;

@@ -10,7 +10,10 @@ use crate::error::StorageError;
 use crate::identifiers::HistoryId;
 use crate::inspect::dump::{Dumped, dump_as_stored};
 use crate::inspect::{Inspection, Outcome};
-use crate::record::{KIND_CLAIM, KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER};
+use crate::record::{
+    KIND_CLAIM, KIND_COMMAND, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record,
+    SKIPPABLE_SESSIONS, skip_token, skipped_session,
+};
 use crate::recovery::segments::seq_of;
 use crate::recovery::skip_command::{SkipCommand, SkippedRecord};
 use crate::snapshot::id::{FOLDER, SnapshotId, WHOLE};
@@ -24,6 +27,8 @@ pub enum Skippable {
         order: SkipCommand,
         /// The command's term and bytes.
         command: (u64, Vec<u8>),
+        /// The session whose end is skipped too.
+        session: Option<u64>,
     },
     /// The log ends with this index, before the command. The node gets it from the others.
     NotReceived {
@@ -58,6 +63,8 @@ pub enum NotSkippable {
         /// The entry's kind.
         kind: u8,
     },
+    /// No session has so large an id.
+    NoSuchSession,
     /// There is no intact log.
     NoLog,
     /// The directory cannot be read.
@@ -82,6 +89,9 @@ impl fmt::Display for NotSkippable {
                  fault names it. If the other nodes skip that entry, this log has another one there that was never committed: \
                  replace this directory"
             ),
+            Self::NoSuchSession => f.write_str(
+                "the id of the session is too large. The log line about the fault names the session",
+            ),
             Self::NoLog => f.write_str("there is no intact log"),
             Self::Storage(error) => error.fmt(f),
         }
@@ -97,7 +107,8 @@ impl From<StorageError> for NotSkippable {
 }
 
 /// Looks up the command at `index`, and what is to be changed so that no node applies it. Changes
-/// nothing.
+/// nothing. `session` is a session that is to end at that entry without a call of the state
+/// machine.
 ///
 /// # Errors
 /// [`NotSkippable`].
@@ -105,12 +116,16 @@ pub fn skippable<D: Dir>(
     dir: &D,
     inspection: &Inspection,
     index: u64,
+    mut session: Option<u64>,
 ) -> Result<Skippable, NotSkippable> {
     let Outcome::Opens { last, .. } = inspection.next_start() else {
         return Err(NotSkippable::NoLog);
     };
     if index == 0 || index > last + MAX_AHEAD {
         return Err(NotSkippable::NoSuchEntry { last: *last });
+    }
+    if session >= Some(SKIPPABLE_SESSIONS) {
+        return Err(NotSkippable::NoSuchSession);
     }
     let peers = inspection.peers.value();
     let recorded = peers.map_or(HistoryId::NONE, |peers| peers.history);
@@ -120,9 +135,13 @@ pub fn skippable<D: Dir>(
         (HistoryId::NONE, None) => return Err(NotSkippable::NoLog),
         (recorded, _) => recorded,
     };
+    let history_with = |session: Option<u64>| {
+        let history = history.after_skip(index);
+        session.map_or(history, |it| history.after_skip(skip_token(index, it)))
+    };
     let mut order = SkipCommand {
         index,
-        history: history.after_skip(index),
+        history: history_with(session),
         record: None,
     };
     if peers.is_some_and(|peers| peers.index == index) {
@@ -153,7 +172,11 @@ pub fn skippable<D: Dir>(
         {
             found = match (header.kind, seq_of(file.trim_start_matches("log/"))) {
                 (KIND_COMMAND | KIND_CLAIM | KIND_TIMER, Some(seq)) => {
-                    order.record = Some(SkippedRecord::new(seq, offset, &record, index));
+                    // The tokens of a run can name only one session. A second one ends at a later
+                    // entry, where it can be skipped.
+                    session.take_if(|_| skips_session(&record));
+                    order.history = history_with(session);
+                    order.record = Some(SkippedRecord::new(seq, offset, &record, index, session));
                     Ok(Some((header.term, payload.to_vec())))
                 }
                 (KIND_SKIPPED | KIND_SKIPPED_TIMER, _) => Ok(None),
@@ -167,6 +190,15 @@ pub fn skippable<D: Dir>(
     };
     match applied {
         Some(applied) => Err(applied),
-        None => Ok(Skippable::Command { order, command }),
+        None => Ok(Skippable::Command {
+            order,
+            command,
+            session,
+        }),
     }
+}
+
+/// Whether an entry of this record skips the end of a session.
+fn skips_session(record: &Record<'_>) -> bool {
+    EntryReader::new(record.bytes, 0, u64::MAX).any(|(it, _)| skipped_session(&it).is_some())
 }

@@ -6,6 +6,10 @@
 //! same number, and refuse all others (`src/flow/network/presence.rs`). A node that joins later
 //! gets the changed record with the log.
 //!
+//! The order may also name a session, which then ends at that entry without a call of the state
+//! machine. The session becomes the entry's token, and is part of the group's new number. So the
+//! log alone decides, and a later program whose `end_session` works replays it to the same state.
+//!
 //! Second danger: the power fails in between. The header of a record may lie in two sectors, and
 //! half of it is damage. Hence these steps, each durable before the next. A start that finds the
 //! file `skip` goes on with step 2:
@@ -26,6 +30,7 @@
 
 use crate::backend::bad_sector::BesideBadSector;
 use crate::backend::{Dir, File};
+use crate::entries::EntryReader;
 use crate::error::{Doing, StorageError};
 use crate::files::known_peers::KnownPeers;
 use crate::files::patch::patch;
@@ -33,7 +38,8 @@ use crate::files::small_file;
 use crate::identifiers::HistoryId;
 use crate::log::segment::segment_name;
 use crate::record::{
-    self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, u16_at, u64_at,
+    self, HEADER_LEN, Header, KIND_SKIPPED, KIND_SKIPPED_TIMER, KIND_TIMER, Record, TOKEN_AT,
+    skip_token, u16_at, u64_at,
 };
 use crate::run_payload::{self, IS_SKIPPED};
 
@@ -66,23 +72,40 @@ pub(crate) struct SkippedRecord {
 }
 
 impl SkippedRecord {
-    /// The change that makes a state machine skip entry `index` of this verified record.
-    pub(crate) fn new(seq: u64, offset: u64, record: &Record<'_>, index: u64) -> Self {
+    /// The change that makes a state machine skip entry `index` of this verified record, and the
+    /// end of `session` at that entry.
+    pub(crate) fn new(
+        seq: u64,
+        offset: u64,
+        record: &Record<'_>,
+        index: u64,
+        session: Option<u64>,
+    ) -> Self {
         let (mut bytes, mut command_at) = (record.bytes.to_vec(), 0);
+        // The tokens of a run count from that of its header, so all of them move. No caller waits
+        // for them, since every node has stopped.
+        let token = session.map_or(record.header.token, |session| {
+            let entry = EntryReader::new(record.bytes, index, index).next();
+            let (entry, _) = entry.expect("it has the entry");
+            skip_token(index, session).wrapping_sub(entry.token.wrapping_sub(record.header.token))
+        });
         if record.last() > record.header.index {
             let rest = run_payload::after(record.payload, index - record.header.index);
             command_at = HEADER_LEN + record.payload.len() - rest.expect("it has the entry").len();
             bytes[command_at] |= IS_SKIPPED;
+            bytes[TOKEN_AT..][..8].copy_from_slice(&token.to_le_bytes());
             record::store_checksum(&mut bytes);
         } else {
             let kind = match record.header.kind {
-                KIND_TIMER => KIND_SKIPPED_TIMER,
+                // With a session the timer is not at fault, and stays pending.
+                KIND_TIMER if session.is_none() => KIND_SKIPPED_TIMER,
                 _ => KIND_SKIPPED,
             };
             record::encode_to(
                 &mut bytes,
                 &Header {
                     kind,
+                    token,
                     ..record.header
                 },
                 record.payload,

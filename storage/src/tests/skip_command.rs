@@ -5,7 +5,7 @@ use std::assert_matches;
 use super::*;
 use crate::identifiers::Incarnation;
 use crate::inspect::{NotSkippable, ReadOnly, Skippable, inspect_in, skippable};
-use crate::record::{KIND_COMMAND, KIND_SKIPPED};
+use crate::record::{KIND_COMMAND, KIND_SKIPPED, skipped_session};
 use crate::simulated::memory::{Fault, Loss};
 
 /// A directory whose log has 40 commands. Many headers lie in two sectors, and 21 to 39 are a run.
@@ -32,7 +32,7 @@ fn new_log() -> (Memory, Log<Memory>) {
 fn found(memory: &Memory, index: u64) -> Result<Skippable, NotSkippable> {
     let dir = ReadOnly::of(memory.clone());
     let inspection = inspect_in(&dir).expect("it can be read");
-    skippable(memory, &inspection, index)
+    skippable(memory, &inspection, index, None)
 }
 
 fn order(memory: &Memory, index: u64) -> crate::SkipCommand {
@@ -132,4 +132,39 @@ fn only_a_command_that_this_node_has_not_applied_can_be_skipped() {
         let error = found(&memory, index).expect_err("it is in the snapshot");
         assert_matches!(error, NotSkippable::Applied { snapshot: 41 }, "{error}");
     }
+}
+
+#[test]
+fn a_skipped_entry_names_its_session_and_a_run_names_only_one() {
+    let skip = |memory: &Memory, index, session| {
+        let inspection = inspect_in(&ReadOnly::of(memory.clone())).expect("it can be read");
+        let found = skippable(memory, &inspection, index, session);
+        let Ok(Skippable::Command { order, .. }) = found else {
+            panic!("{found:?}");
+        };
+        order.order(memory).expect("written");
+        let log = open(memory);
+        let named = (1..=40).filter_map(|at| {
+            let slice = log.reader().slice(at, at, 1).expect("it is there");
+            let (header, _) = slice.entries().next().expect("an entry");
+            let session = skipped_session(&header);
+            Some((at, session?))
+        });
+        let outcome = (Vec::from_iter(named), log.known_peers().history());
+        log.close().expect("closed");
+        outcome
+    };
+    for index in [7, 21, 33] {
+        let sessions = [None, Some(5), Some(6)];
+        let [plain, five, six] = sessions.map(|session| skip(&directory(), index, session));
+        assert_eq!((plain.0, five.0), (vec![], vec![(index, 5)]));
+        assert!(
+            plain.1 != five.1 && five.1 != six.1,
+            "they refuse each other"
+        );
+    }
+    let memory = directory();
+    skip(&memory, 21, Some(5));
+    assert_eq!(skip(&memory, 22, Some(6)).0, [(21, 5)]);
+    assert_eq!(skip(&memory, 40, Some(6)).0, [(21, 5), (40, 6)]);
 }

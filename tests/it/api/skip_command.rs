@@ -4,11 +4,12 @@
 use std::io;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use ringraft::error::{Fault, ProposeError};
 use ringraft::feed::Position;
 use ringraft::machine::SessionEnd;
-use ringraft::session::{SessionLimits, Sessions};
+use ringraft::session::{Request, Session, SessionLimits, Sessions};
 use ringraft::{Batch, Consistency, NodeId, ServeOptions, StateMachine};
 use ringraft_client::{Client, Options};
 use storage::inspect::{Skippable, inspect, skippable};
@@ -17,7 +18,7 @@ use test_support::programs::ringraft;
 use crate::api::Rig;
 use crate::api::on_disk::start_single;
 use crate::api::timers::fired;
-use crate::api::{Places, answer, commit, read};
+use crate::api::{Places, answer, block_on, commit, read};
 use crate::{until, until_some};
 
 /// Runs the document's command on the directory of a node that is stopped, and returns its output.
@@ -201,7 +202,7 @@ fn a_claim_that_stops_the_node_can_be_skipped() {
 
     let path = places.data_dir(0).join("group-0");
     let dir = storage::Disk::new(&path);
-    match skippable(&dir, &inspect(&path).expect("read"), error.index) {
+    match skippable(&dir, &inspect(&path).expect("read"), error.index, None) {
         Ok(Skippable::Command { order, .. }) => order.order(&dir).expect("written"),
         other => panic!("{other:?}"),
     }
@@ -210,4 +211,76 @@ fn a_claim_that_stops_the_node_can_be_skipped() {
         node.status().applied > error.index
     });
     node.shutdown().expect("it has not failed again");
+}
+
+/// Counts the sessions that have ended, and fails at the end of the session that has sent `bad`,
+/// unless it is fixed.
+#[derive(Default)]
+struct Ends {
+    is_fixed: bool,
+    bad: Option<u64>,
+    count: u64,
+}
+
+impl StateMachine for Ends {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, _)) = batch.next() {
+            if entry.command == b"bad" {
+                self.bad = entry.session;
+            }
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend(self.count.to_le_bytes());
+    }
+
+    fn end_session(&mut self, end: &mut SessionEnd<'_>) {
+        assert!(self.is_fixed || self.bad != Some(end.session), "a bug");
+        self.count += 1;
+    }
+}
+
+#[test]
+fn a_panic_at_the_end_of_a_session_is_named_and_only_that_end_is_skipped() {
+    let places = Places::new();
+    let start = |is_fixed| {
+        let machine = Ends {
+            is_fixed,
+            ..Ends::default()
+        };
+        let machine = Sessions::new(machine, SessionLimits::default());
+        start_single(&places, machine).expect("it starts")
+    };
+    let node = start(false);
+    let open = |command: &[u8]| {
+        let mut session = Session::open([node.clone()], crate::DEADLINE).expect("opened");
+        session.propose(command).expect("applied");
+        session
+    };
+    let sessions = [open(b"good"), open(b"bad"), open(b"good")];
+    // All three sessions expire at this entry.
+    let limits = SessionLimits::default().with_expire_after(Duration::from_micros(1));
+    let mut expire = Vec::new();
+    Request::SetLimits(limits).encode(&mut expire);
+    let _fatal = node.framed().propose(&expire).expect("there is room");
+    let Fault::StateMachine(error) = until_some("it fails", || node.status().error) else {
+        panic!("{}", node.status());
+    };
+    let (index, bad) = (error.index, sessions[1].id());
+    let expected = format!("end_session panicked at index {index} for session {bad}: a bug");
+    assert_eq!(error.to_string(), expected);
+    node.shutdown().expect_err("it has failed");
+    let output = repair(&places.data_dir(0), index);
+    assert!(output.contains(&format!("--session {bad}")), "{output}");
+
+    // A program whose `end_session` works replays the log to the same state.
+    for is_fixed in [false, true] {
+        let node = start(is_fixed);
+        commit(&node.framed(), &expire);
+        let ended = block_on(node.session().read(b"", Consistency::Linearizable));
+        assert_eq!(ended.expect("answered").bytes, 2u64.to_le_bytes());
+        node.shutdown().expect("it has not failed again");
+    }
 }

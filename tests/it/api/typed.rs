@@ -1,5 +1,6 @@
 //! The typed service: `ringraft::typed`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use ringraft::feed::Position;
@@ -25,7 +26,7 @@ fn pass<S: Serializer>(gate: &Journal, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_unit()
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Order {
     Add {
         item: String,
@@ -197,15 +198,13 @@ fn a_request_that_does_not_decode_is_rejected_and_stops_no_node() {
         let command = cluster.block_on(session.propose(bytes));
         let query = cluster.block_on(session.read(bytes, Consistency::Stale));
         for reply in [command, query] {
-            let reply = typed::decode::<i64>(&reply.expect("answered").bytes);
-            assert_eq!(reply, Err(Error::Rejected));
+            // A client of 0.2.0 knows no other refusal.
+            assert_eq!(reply.expect("answered").bytes, [0, 0]);
         }
     }
     let too_deep = (0..200).fold(add(1), |order, _| Order::Twice(Box::new(order)));
-    assert_eq!(
-        cluster.block_on(shop.propose(&too_deep)),
-        Err(Error::Rejected)
-    );
+    let refusal = cluster.block_on(shop.propose(&too_deep));
+    assert_matches!(refusal, Err(Error::Encode(why)) if why.contains("128 levels"));
     let long = Order::Add {
         item: "x".repeat(500_000),
         count: 4,
@@ -219,16 +218,19 @@ fn a_request_that_does_not_decode_is_rejected_and_stops_no_node() {
 
 #[test]
 fn a_new_command_is_rejected_until_its_version_is_effective() {
-    for (max_version, outcome) in [(0, Err(Error::Rejected)), (1, Ok(0))] {
+    for (max_version, outcome) in [(0, [0, 0]), (1, [1, 0])] {
         let mut cluster = cluster(1, |node| node.max_version(max_version));
         let shop = replica(&cluster, 1);
         let cleared = cluster.block_on(shop.propose(&Order::Clear));
-        assert_eq!(cleared.map(|reply| reply.value), outcome);
+        match max_version {
+            0 => assert_matches!(cleared, Err(Error::NotInForce(why)) if why.contains("version 1")),
+            _ => assert_matches!(cleared, Ok(_)),
+        }
         // Nodes without this command would reject it, whatever version its client names.
         let mislabelled = [&[2, 0, 0], &encode(&Order::Clear)[3..]].concat();
         for bytes in [forge_seal(&mislabelled), mislabelled] {
             let reply = cluster.block_on(shop.node().session().propose(&bytes));
-            assert_eq!(typed::decode(&reply.expect("answered").bytes), outcome);
+            assert_eq!(reply.expect("answered").bytes, outcome);
         }
     }
 }
@@ -243,7 +245,8 @@ fn the_stored_forms_stay_as_they_are() {
     assert_eq!(replies.expect("applied"), [[1, 5], [0, 0]]);
     let mut written = Vec::new();
     shop.snapshot().expect("captured")(&mut written).expect("written");
-    assert_eq!(written, snapshot);
+    // The release of the writer and its holders follow the part that 0.2.0 reads.
+    assert_eq!(written, [&snapshot[..], &[1, 0, 0xC0]].concat());
 
     let mut restored = typed::Machine::new(Shop::default());
     restored.restore(&mut &snapshot[..]).expect("restored");
@@ -259,11 +262,12 @@ fn the_stored_forms_stay_as_they_are() {
 #[test]
 fn writes_go_on_during_a_snapshot_and_a_shutdown_closes_the_session() {
     let (places, state) = (Places::new(), Shop::default());
-    let gate = state.gate.shut();
+    let journal = state.gate.clone();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let start = |state| runtime.spawn(Replica::start(places.sole_initial_member(), state));
     let shop = block_on(start(state)).expect("no panic").expect("started");
     block_on(shop.propose(&add(1))).expect("applied");
+    let gate = journal.shut();
     let snapshot = shop.node().snapshot().expect("taken");
     gate.until_apply_blocks();
     let second = block_on(shop.propose(&add(1))).expect("applied");
@@ -329,10 +333,8 @@ fn a_node_that_lacks_a_new_field_rejects_the_command_too() {
     let order = OtherOrder::Add { item, count, price };
     let mut cluster = cluster(1, |node| node.max_version(0));
     let newer = Replica::<OtherShop>::new(cluster.node(NodeId(1)));
-    assert_eq!(
-        cluster.block_on(newer.propose(&order)),
-        Err(Error::Rejected)
-    );
+    let refusal = cluster.block_on(newer.propose(&order));
+    assert_matches!(refusal, Err(Error::Rejected(why)) if why.contains("`price`"));
 }
 
 #[test]
@@ -353,9 +355,9 @@ fn a_forged_seal_stops_no_node_through_any_door() {
     }
     let mut replies = Vec::new();
     while replies.len() < 3 {
-        client.poll(DEADLINE, |it| replies.push(typed::decode::<i64>(it.reply)));
+        client.poll(DEADLINE, |it| replies.push(it.reply.to_vec()));
     }
-    assert_eq!(replies, [Err(Error::Rejected), Ok(1), Err(Error::Rejected)]);
+    assert_eq!(replies, [[0, 0], [1, 1], [0, 0]]);
 
     let (plain, term) = ([&[0], &forged[..]].concat(), node.status().term);
     for proposed in [
@@ -368,25 +370,22 @@ fn a_forged_seal_stops_no_node_through_any_door() {
     }
     let stranger = Replica::<benches::Tally>::new(shop.node().clone());
     let other_type = benches::TallyCommand::Emit("x".into());
-    assert_eq!(
-        block_on(stranger.propose(&other_type)),
-        Err(Error::Rejected)
-    );
+    let refusal = block_on(stranger.propose(&other_type));
+    assert_matches!(refusal, Err(Error::Rejected(why)) if why.contains("`Emit`"));
     assert_eq!(block_on(shop.propose(&add(1))).expect("applied").value, 2);
     block_on(shop.shutdown()).expect("no fault");
 }
 
 /// The command comes as bytes, like one through the port.
 #[test]
-fn a_logged_command_that_no_longer_decodes_stops_the_node_and_is_not_lost() {
+fn a_release_with_other_types_stops_and_loses_no_command() {
     let places = Places::new();
     let shop = block_on(Replica::start(
         places.sole_initial_member(),
         Shop::default(),
     ))
     .expect("started");
-    let reply = block_on(shop.node().session().propose(&encode(&add(5))));
-    let index = reply.expect("applied").index;
+    block_on(shop.node().session().propose(&encode(&add(5)))).expect("applied");
     let log = tempfile::tempdir().expect("a directory");
     // Before the snapshot of a shutdown.
     super::copy_dir(&places.data_dir(0), &log.path().join("data"));
@@ -402,10 +401,7 @@ fn a_logged_command_that_no_longer_decodes_stops_the_node_and_is_not_lost() {
         }
         Err(error) => error.to_string(),
     };
-    assert!(
-        fault.contains(&format!("entry {index} has")) && fault.contains("`price`"),
-        "{fault}"
-    );
+    assert!(fault.contains("at `stock`: the field is gone"), "{fault}");
     let shop = block_on(Replica::start(
         places.sole_initial_member(),
         Shop::default(),
@@ -444,8 +440,17 @@ fn a_fencing_token_rises_across_a_restore() {
     assert!(first.1 < last.1 && last.1 < restored.1);
 }
 
+/// A log of 0.2.0 has no record of its types.
 #[test]
-fn a_deep_state_is_restored() {
+fn a_logged_command_that_no_longer_decodes_stops_the_node() {
+    let mut other = typed::Machine::new(OtherShop {});
+    let applied = TestLog::default().apply(&mut other, [forge_seal(&encode(&add(5)))]);
+    let error = applied.expect_err("it lacks a field").to_string();
+    assert!(error.contains("`price` is missing"), "{error}");
+}
+
+#[test]
+fn a_deep_state_is_restored_or_gets_no_snapshot() {
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Chain {
         next: Option<Box<Chain>>,
@@ -460,15 +465,56 @@ fn a_deep_state_is_restored() {
         fn apply(&mut self, (): (), _: &mut typed::Context<'_, Self>) {}
         fn query(&self, (): ()) {}
     }
-    let round_trip = || {
-        let chain = (0..1100).fold(Chain::default(), |it, _| Chain {
+    let snapshot = |levels| {
+        let chain = (0..levels).fold(Chain::default(), |it, _| Chain {
             next: Some(it.into()),
         });
-        let (mut machine, mut written) = (typed::Machine::new(chain), Vec::new());
-        machine.snapshot()?(&mut written)?;
-        machine.restore(&mut &written[..])
+        let mut written = Vec::new();
+        typed::Machine::new(chain).snapshot()?(&mut written).map(|()| written)
     };
+    // The derived `clone` and `drop` recurse too.
     let thread = std::thread::Builder::new().stack_size(64 << 20);
-    let outcome = thread.spawn(round_trip).expect("a thread").join();
-    outcome.expect("no panic").expect("restored");
+    let snapshots = thread.spawn(move || [3_000, 10_000].map(snapshot));
+    let [deep, too_deep] = snapshots.expect("a thread").join().expect("no panic");
+    let error = too_deep.expect_err("refused").to_string();
+    assert!(error.contains("10000 levels"), "{error}");
+    let mut machine = typed::Machine::new(Chain::default());
+    (machine.restore(&mut &deep.expect("written")[..])).expect("restored on an ordinary stack");
+    std::mem::forget(machine);
+}
+
+#[test]
+fn a_view_has_what_was_acknowledged_and_no_later_command() {
+    let mut cluster = cluster(1, |it| it);
+    let (one, two) = (replica(&cluster, 1), replica(&cluster, 2));
+    let added = cluster.block_on(one.propose(&add(3))).expect("applied");
+    let view = cluster.block_on(two.view(Consistency::Linearizable));
+    let view = view.expect("answered");
+    cluster.block_on(two.propose(&add(1))).expect("applied");
+    assert!(added.index <= view.index);
+    assert_eq!(view.value.stock["tea"], 3);
+    let (session, guess) = (two.node().session(), [8, 0, 0, 0, 0, 0, 0, 0, 0]);
+    let reply = cluster.block_on(session.read(&guess, Consistency::Stale));
+    assert_eq!(reply.expect("answered").bytes, [0, 0], "no ticket is open");
+}
+
+#[test]
+fn the_commands_of_the_feed_decode() {
+    let mut cluster = cluster(1, |it| it);
+    let shop = replica(&cluster, 1);
+    let session = shop.node().session();
+    cluster
+        .block_on(session.propose(b"junk"))
+        .expect("answered");
+    let last = cluster.block_on(shop.propose(&add(7))).expect("applied");
+    let mut feed = shop.node().subscribe_at(Position::at(1)).expect("kept");
+    let mut commands = Vec::new();
+    while feed.position().index() <= last.index {
+        for item in cluster.block_on(feed.next_batch()).expect("read").items() {
+            if let ringraft::feed::FeedEvent::Command { command: bytes, .. } = item.event {
+                commands.push(typed::decode_command::<Shop>(bytes).expect("readable"));
+            }
+        }
+    }
+    assert_matches!(commands[..], [None, Some(Order::Add { count: 7, .. })]);
 }

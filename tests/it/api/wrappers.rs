@@ -150,7 +150,7 @@ impl<M: StateMachine> StateMachine for ByHand<M> {
         self.0.upgrade(to, at)
     }
 
-    fn command_filter(&self) -> Option<&'static CommandFilter> {
+    fn command_filter(&self) -> Option<CommandFilter> {
         self.forward("command_filter", || self.0.command_filter())
     }
 

@@ -18,7 +18,8 @@ pub(crate) const KEPT: usize = 32;
 pub(crate) struct OwnDigests {
     pub(crate) index: Index,
     pub(crate) state: Option<StateDigest>,
-    pub(crate) outputs: OutputDigest,
+    /// `None` beside a captured digest, which is ready only after later entries.
+    pub(crate) outputs: Option<OutputDigest>,
 }
 
 #[derive(Debug, Default)]

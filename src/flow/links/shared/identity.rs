@@ -18,6 +18,8 @@ pub(crate) struct NodeIdentity {
     /// The settings that this node's state machine is configured with, encoded
     /// (`apply/settings.rs`).
     pub(crate) settings: Box<[u8]>,
+    /// What follows the settings if this node writes entry 1 (`apply/record.rs`).
+    pub(crate) record: Box<[u8]>,
     /// The last entry of a state that was ahead of the log at the start and cannot be compared with
     /// the log; 0 if there is no such state.
     pub(crate) unproven_state: Index,
@@ -30,6 +32,7 @@ impl NodeIdentity {
         state: &StartState,
         machine: &dyn StateMachine,
         settings: Vec<u8>,
+        record: Vec<u8>,
     ) -> Self {
         let id = context.config.host.id;
         Self {
@@ -38,6 +41,7 @@ impl NodeIdentity {
             proposer: Proposer::new(id, context.nonce as u32),
             machine: format_of(machine),
             settings: settings.into(),
+            record: record.into(),
             unproven_state: match &state.gap {
                 Some(gap) if gap.stamp.is_none() => gap.last,
                 _ => 0,

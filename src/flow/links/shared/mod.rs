@@ -140,12 +140,13 @@ pub(crate) struct Readers {
 }
 
 impl Shared {
-    /// `settings`: the encoded settings of the state machine.
+    /// `settings` and `record` are the fields of [`NodeIdentity`].
     pub(crate) fn new<D: Dir>(
         context: &Context<'_, D>,
         state: &StartState,
         machine: &dyn StateMachine,
         settings: Vec<u8>,
+        record: Vec<u8>,
         table: Arc<Table>,
         readers: Readers,
     ) -> (Arc<Self>, Writers) {
@@ -163,7 +164,7 @@ impl Shared {
             report.set_exclusion(exclusion, member.exclusion_cause, member.desired.is_some());
         }
         let shared = Self {
-            identity: NodeIdentity::new(context, state, machine, settings),
+            identity: NodeIdentity::new(context, state, machine, settings, record),
             clock: context.clock.clone(),
             rings: readers.rings.into(),
             host: HostCells::new(context),

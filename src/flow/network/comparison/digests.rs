@@ -138,7 +138,9 @@ impl DigestExchange {
         let id = shared.identity.id;
         for own in shared.digests.take(writer) {
             let StatesAndOutputs { states, outputs } = self.comparison();
-            outputs.begin(id, (own.index, own.outputs), &members);
+            if let Some(digest) = own.outputs {
+                outputs.begin(id, (own.index, digest), &members);
+            }
             if let Some(state) = own.state {
                 let finding = states.begin(id, (own.index, state), &members);
                 self.conclude(&shared.digests, writer, finding);
