@@ -73,7 +73,7 @@ def per_stage(part: Part) -> Part:
 
 
 def upgrade(binaries: Path | None) -> Part:
-    script = f"{BUILD}\n.ci/optimised tests/released/run upgrade" + (f" --binaries {shlex.quote(str(binaries))}" if binaries else "")
+    script = f"{BUILD}\n.ci/optimised tests/released/run typed\n.ci/optimised tests/released/run upgrade" + (f" --binaries {shlex.quote(str(binaries))}" if binaries else "")
     return Part("upgrade", script, r"^(\w+) from \w+: (\d+) acknowledged (writes), none lost")
 
 
