@@ -28,6 +28,7 @@ mod paths;
 mod reads;
 mod snapshots;
 mod typed;
+mod typed_state;
 
 #[derive(Parser)]
 #[command(about = "Measures a durable cluster in this process, as ratios within one run")]
@@ -69,6 +70,8 @@ enum Command {
     Embedding(embedding::Args),
     /// Measures tasks through a typed replica beside a shared session on bytes, short and long.
     Typed(typed::Args),
+    /// Measures the time and memory of the checks of a large typed state.
+    TypedState(typed_state::Args),
 }
 
 /// Options of all commands.
@@ -119,6 +122,7 @@ fn main() -> ExitCode {
         Command::Guards(args) => guards::run(&args).map(|figures| (figures, args.common)),
         Command::Embedding(args) => embedding::run(&args).map(|figures| (figures, args.common)),
         Command::Typed(args) => typed::run(&args).map(|figures| (figures, args.common)),
+        Command::TypedState(args) => typed_state::run(&args).map(|figures| (figures, args.common)),
         Command::Layouts(args) => layouts::run(&args).map(|figures| (figures, args.common)),
         Command::Limits(args) => limits::run(&args).map(|figures| (figures, args.common)),
     };

@@ -81,6 +81,7 @@ PARTS = {
     ),
     "hosts": Part("measure hosts --groups 4000 --rounds 1", figures(".*"), "--groups 10"),
     "typed": Part("measure typed --rounds 3 --seconds 1", figures(".*: typed / bytes")),
+    "typed-state": Part("measure typed-state --rounds 3 --seconds 15", figures(".*"), "--keys 1000"),
     "failover": Part("measure failover --rounds 5 --kills 4", figures("from the kill .*"), "--kills 2"),
     "groups": Part(f"measure groups {ROUNDS}", figures("64 groups", ".* / .*")),
     "log": Part(f"{RUN} --only raft-engine {ROUNDS} --cases log-1", render.systems),
