@@ -445,6 +445,9 @@ pub(crate) trait Filter: Any + Send + Sync {
 
     /// Whether the applied entries lack that command.
     fn lacks_record(&self) -> bool;
+
+    /// The machine has applied the log of the start, and so any record in it.
+    fn note_replayed(&self);
 }
 
 impl std::fmt::Debug for CommandFilter {

@@ -13,6 +13,9 @@
 //! `Submit { priority: 0 }` without that field, since it reads back as 0. It refuses
 //! `Submit { priority: 9 }`, which nodes B and C would apply as another command.
 //!
+//! A node that has just started does not know the types until it has replayed its log. Until then
+//! it does not rely on `App::version_of`, which the record may prove wrong.
+//!
 //! The published version may lag behind the group's. That is safe, because versions only rise.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -42,6 +45,7 @@ pub(super) struct Admission<A> {
     /// The effective version with its types, while these are recorded and earlier.
     rollout: Mutex<Option<(u16, Rollout)>>,
     lacks_record: AtomicBool,
+    has_replayed: AtomicBool,
     /// No comparison of schemas finds each change of the command, so every seal is strict.
     has_opaque_command: bool,
     initial_state: Option<Vec<u8>>,
@@ -62,6 +66,7 @@ impl<A: App> Admission<A> {
             versions: AtomicU32::new(0),
             rollout: Mutex::new(None),
             lacks_record: AtomicBool::new(false),
+            has_replayed: AtomicBool::new(false),
             has_opaque_command: types.command.has_opaque_part(),
             initial_state,
             views: Views::default(),
@@ -93,6 +98,8 @@ impl<A: App> Admission<A> {
         named: u16,
         to: &mut Vec<u8>,
     ) -> Result<(), Error> {
+        // This comes first, so that the versions are at least as new.
+        let has_replayed = self.has_replayed.load(Ordering::Acquire);
         let versions = self.versions.load(Ordering::Acquire);
         let effective = versions as u16;
         let declared = Some(A::version_of(command)).filter(|it| *it != DERIVED);
@@ -105,7 +112,7 @@ impl<A: App> Admission<A> {
         let is_strict = request::put_command(to, command).map_err(Error::encode)?;
         let is_current = versions & IS_CURRENT != 0;
         if !is_current {
-            let rewritten = self.rewrite(to, effective, declared.is_some());
+            let rewritten = self.rewrite(to, effective, declared.is_some(), has_replayed);
             rewritten.map_err(|why| not_in_force(A::VERSION, effective, why))?;
         }
         request::seal(to, (is_strict || self.has_opaque_command) && is_current);
@@ -115,7 +122,13 @@ impl<A: App> Admission<A> {
     /// Gives a command the form of the `effective` version. `is_declared`: the application says
     /// that the command needs no later version.
     #[cold]
-    fn rewrite(&self, to: &mut Vec<u8>, effective: u16, is_declared: bool) -> msgpack::Result<()> {
+    fn rewrite(
+        &self,
+        to: &mut Vec<u8>,
+        effective: u16,
+        is_declared: bool,
+        has_replayed: bool,
+    ) -> msgpack::Result<()> {
         let unknown = |why| {
             is_declared
                 .then_some(())
@@ -123,6 +136,9 @@ impl<A: App> Admission<A> {
         };
         let rollout = self.rollout.lock().clone().filter(|it| it.0 == effective);
         let Some((_, rollout)) = rollout else {
+            if !has_replayed {
+                return Err(msgpack::Error::new("the node is still replaying its log"));
+            }
             return unknown("the group has not recorded its types, and App::version_of is missing");
         };
         let whole = to[HEAD_BYTES..].to_vec();
@@ -179,5 +195,9 @@ impl<A: App> Filter for Admission<A> {
 
     fn lacks_record(&self) -> bool {
         self.lacks_record.load(Ordering::Relaxed)
+    }
+
+    fn note_replayed(&self) {
+        self.has_replayed.store(true, Ordering::Release);
     }
 }

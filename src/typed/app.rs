@@ -79,8 +79,8 @@ pub trait App: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// node calls it once for each version, between the same two commands. A new group, and a node
     /// that replays its log, call it too, so keep the steps of earlier versions.
     ///
-    /// Before the call, each field that the last version lacks has its `#[serde(default)]`, whatever
-    /// it held during the rollout. The library does not see a field below `#[serde(tag)]`,
+    /// Before the call, each field that the last version lacks has its `#[serde(default)]`,
+    /// whatever it held during the rollout. The library does not see a field below `#[serde(tag)]`,
     /// `untagged` or `flatten`: write such a field only once [`Context::version`] has reached its
     /// version. Default: does nothing.
     fn upgrade(&mut self, to: u16) {

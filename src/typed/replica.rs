@@ -12,6 +12,7 @@ use crate::feed::{Position, SubscribeError};
 use crate::node::stopped::Stopped;
 use crate::node::{Consistency, Node};
 use crate::session::{Request, SessionError, SessionLease, SharedSession};
+use crate::state_machine::Filter;
 use crate::typed::admission::Admission;
 use crate::typed::app::App;
 use crate::typed::blocking::on_thread;
@@ -132,6 +133,7 @@ impl<A: App> Replica<A> {
                 .read_framed(&[Request::PLAIN_HEADER], consistency)
         };
         catch_up(Consistency::Linearizable).await?;
+        admission.note_replayed();
         if admission.is_new_group() {
             // The first leader appends the switch of versions as soon as all members are connected.
             catch_up(Consistency::Log).await?;

@@ -1,5 +1,5 @@
-//! Commands and queries as bytes, in the forms of `format.rs`: from a caller to a node, and from the
-//! log to the machine.
+//! Commands and queries as bytes, in the forms of `format.rs`: from a caller to a node, and from
+//! the log to the machine.
 
 use std::panic::catch_unwind;
 

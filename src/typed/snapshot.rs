@@ -104,8 +104,8 @@ impl<A: App> Captured<A> {
     }
 }
 
-/// Reads a snapshot for the release with the record `own`. `on_loss` gets a value that a snapshot of
-/// ringraft 0.2.0 has, and that the type drops.
+/// Reads a snapshot for the release with the record `own`. `on_loss` gets a value that a snapshot
+/// of ringraft 0.2.0 has, and that the type drops.
 pub(super) fn read<A: App>(
     from: &mut dyn Read,
     own: &Record,

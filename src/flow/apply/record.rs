@@ -48,6 +48,8 @@ pub(super) struct RecordProposer {
     filter: CommandFilter,
     sender: SettingSender,
     max_bytes: usize,
+    /// The last entry of the log at the first poll. `None` once the machine has applied it.
+    replay_end: Option<Index>,
     /// The commit index when the node first knew a leader. The record may be among those entries.
     caught_up_at: Option<Index>,
     pending: Option<Pending>,
@@ -65,6 +67,7 @@ impl RecordProposer {
             filter,
             sender: SettingSender::new(propose, config),
             max_bytes: max_bytes(config),
+            replay_end: Some(Index::MAX),
             caught_up_at: None,
             pending: None,
             due_us: 0,
@@ -81,6 +84,14 @@ impl RecordProposer {
 
     #[inline]
     pub(super) fn poll(&mut self, shared: &Shared, applied: Index, now_us: u64) {
+        if let Some(end) = &mut self.replay_end {
+            // A leader may cut entries off, and a new node waits for its first entry.
+            *end = shared.watermarks.last.get().min(*end);
+            if applied >= (*end).max(1) {
+                self.replay_end = None;
+                self.filter.machine.note_replayed();
+            }
+        }
         if !self.filter.machine.lacks_record() {
             self.pending = None;
         } else if now_us >= self.due_us {

@@ -165,6 +165,51 @@ fn the_simulator_with_faults_tells_mistakes_from_hash_maps() {
     }
 }
 
+/// The command arrives before the node has replayed the entry with the types of its group.
+#[test]
+fn a_real_node_that_has_just_started_does_not_rely_on_version_of() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Release<C, const VERSION: u16>(std::marker::PhantomData<C>);
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Old {}
+    #[derive(Clone, Serialize, Deserialize)]
+    struct New {
+        priority: Option<u8>,
+    }
+    impl<C, const VERSION: u16> App for Release<C, VERSION>
+    where
+        C: Clone + Serialize + serde::de::DeserializeOwned + Send + 'static,
+    {
+        type Command = C;
+        type Reply = ();
+        type Query = ();
+        type QueryReply = ();
+        type Event = ();
+
+        const VERSION: u16 = VERSION;
+
+        fn apply(&mut self, _: C, _: &mut ringraft::typed::Context<'_, Self>) {}
+        fn query(&self, (): ()) {}
+        fn version_of(_: &C) -> u16 {
+            0
+        }
+    }
+    let places = Places::new();
+    let old = |at| places.start(at, machine(Release::<Old, 0>(std::marker::PhantomData)));
+    let nodes = [0, 1, 2].map(old);
+    let first = Replica::<Release<Old, 0>>::new(nodes[0].clone());
+    block_on(first.propose(&Old {})).expect("applied");
+    for node in nodes {
+        node.shutdown().expect("no fault");
+    }
+    let new = places.start(0, machine(Release::<New, 1>(std::marker::PhantomData)));
+    let new = Replica::<Release<New, 1>>::new(new);
+    let proposal = new.propose(&New { priority: Some(9) });
+    let _others = [1, 2].map(old);
+    let refusal = block_on(proposal).expect_err("the others lack the field");
+    assert!(refusal.to_string().contains("`priority`"), "{refusal}");
+}
+
 #[test]
 fn real_nodes_notice_that_they_differ_in_an_idle_group() {
     let places = Places::new();
