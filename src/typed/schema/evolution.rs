@@ -11,7 +11,8 @@ use crate::typed::schema::{Id, Member, Node, Schema};
 pub(in crate::typed) enum Rules {
     /// The state and the commands: the later type reads all values of the earlier one.
     Input,
-    /// Replies and events: likewise, but `()` has no value to lose, and may become any type.
+    /// Replies and events: likewise, but `()` has no value to lose, and may become any type. No
+    /// name may change.
     Output,
     /// The replies to queries, which nothing stores. A reader of another release gets an error for
     /// most changes. Only a field that it misses would go unnoticed.
@@ -151,6 +152,15 @@ impl Comparison<'_> {
             // Stored values may have any of the names.
             let has_all = |it: &&Member| member.names.iter().all(|own| it.has_name(own.as_bytes()));
             let part = match new.iter().find(has_all) {
+                // A client of the earlier release may run after the switch of versions.
+                Some(next)
+                    if next.names.len() > member.names.len() && self.rules != Rules::Input =>
+                {
+                    Err(Error::new(format!(
+                        "the {kind} has a new name, which earlier clients would miss: keep the \
+                         stored name by #[serde(rename)], in place of an alias"
+                    )))
+                }
                 Some(next) if next.names.len() > member.names.len() => (self
                     .nodes(member.node, next.node))
                 .map(|it| it.or(Change::of("it has a new name"))),

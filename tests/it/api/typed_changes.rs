@@ -231,12 +231,15 @@ changes! {
     a_variant_gets_its_first_field:
         { enum New { Drain { #[serde(default)] force: bool }, Pause(u32) } }
         Order::Drain => New::Drain { force: false }, Some(New::Drain { force: true }), 1, Works;
-    a_field_is_renamed_with_an_alias:
+    a_field_of_a_reply_is_renamed_with_an_alias:
         { struct New { id: u32, #[serde(alias = "user")] owner: Option<String> } }
-        job() => New { id: 1, owner: ada() }, None, 1, Works;
-    a_variant_is_renamed_with_an_alias:
+        job() => New { id: 1, owner: ada() }, None, 1, Refused("`user`: the field has a new name, which earlier clients would miss");
+    a_field_is_renamed_and_keeps_its_stored_name:
+        { struct New { id: u32, #[serde(rename = "user")] owner: Option<String> } }
+        job() => New { id: 1, owner: ada() }, None, 0, Works;
+    a_variant_of_a_reply_is_renamed_with_an_alias:
         { enum New { Drain, #[serde(alias = "Pause")] Suspend(u32) } }
-        Order::Pause(2) => New::Suspend(2), None, 1, Works;
+        Order::Pause(2) => New::Suspend(2), None, 1, Refused("`Pause`: the variant has a new name");
     an_integer_gets_wider:
         { struct New { id: i64, user: Option<String> } }
         job() => New { id: 1, user: ada() }, Some(New { id: -1, user: ada() }), 1, Works;
@@ -296,6 +299,65 @@ changes! {
     a_list_becomes_a_set:
         { struct Old { tags: Vec<u8> } struct New { tags: BTreeSet<u8> } }
         Old { tags: vec![1, 1] } => New { tags: [1].into() }, None, 1, Refused("it was a sequence, and is a set now");
+}
+
+#[test]
+fn the_names_in_a_command_and_in_the_state_change_with_aliases() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Sink<T, const VERSION: u16> {
+        items: Vec<T>,
+    }
+    impl<T: Value, const VERSION: u16> App for Sink<T, VERSION> {
+        type Command = T;
+        type Reply = ();
+        type Query = ();
+        type QueryReply = ();
+        type Event = ();
+
+        const VERSION: u16 = VERSION;
+
+        fn apply(&mut self, item: T, _: &mut Context<'_, Self>) {
+            self.items.push(item);
+        }
+        fn query(&self, (): ()) {}
+    }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Old {
+        Run { user: Option<String> },
+    }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum New {
+        #[serde(alias = "Run")]
+        Start {
+            #[serde(alias = "user")]
+            owner: Option<String>,
+        },
+    }
+    let (old, new) = (Old::Run { user: ada() }, New::Start { owner: ada() });
+    let first = || machine(Sink::<Old, 0> { items: Vec::new() });
+    let second = || machine(Sink::<New, 1> { items: Vec::new() });
+    let mut cluster = TestCluster::new(1, 3, first);
+    let cluster = &mut cluster;
+    propose::<Sink<Old, 0>>(cluster, CANARY, &old).expect("applied");
+    cluster.restart_with(CANARY, second).expect("upgraded");
+    propose::<Sink<New, 1>>(cluster, CANARY, &new).expect("applied");
+    snapshot(cluster, CANARY).expect("written");
+    cluster.restart_with(CANARY, first).expect("rolled back");
+    for id in NODES {
+        assert_eq!(
+            view::<Sink<Old, 0>>(cluster, id).items,
+            vec![old.clone(); 2]
+        );
+        cluster.restart_with(id, second).expect("upgraded");
+    }
+    cluster.run_until_version(1);
+    propose::<Sink<New, 1>>(cluster, CANARY, &new).expect("applied");
+    for id in NODES {
+        assert_eq!(
+            view::<Sink<New, 1>>(cluster, id).items,
+            vec![new.clone(); 3]
+        );
+    }
 }
 
 /// Release 1 of a service whose state changes, while its command does not.
