@@ -632,7 +632,7 @@ fn too_old(f: &mut fmt::Formatter<'_>, index: Index, version: u16) -> fmt::Resul
     write!(
         f,
         "program too old: version {version} of the commands is in force at entry {index}, and this program lacks it \
-         (StateMachine::newest_version). Upgrade it, and start the node on the same directory"
+         (StateMachine::newest_version, or App::VERSION). Upgrade it, and start the node on the same directory"
     )
 }
 

@@ -153,7 +153,8 @@ pub struct GroupReport {
     /// [`Status::rejected`]
     pub rejected: u64,
     /// The group's problems, each with its remedy: [`Status::error`], [`Status::excluded`],
-    /// [`Status::list_problem`], a snapshot that failed, and a [stall](Unfit::is_stall).
+    /// [`Status::list_problem`], [`Status::disputed`], a snapshot that failed, and a
+    /// [stall](Unfit::is_stall).
     pub problems: Vec<String>,
     /// [`Status::rings`], only in detail.
     pub rings: Vec<RingReport>,
@@ -407,7 +408,18 @@ fn problems(status: &Status) -> Vec<String> {
     let lacks_leader = status.leader.is_none() && status.excluded.is_none();
     let open = ((status.role == Role::Leader || lacks_leader) && !open.is_empty())
         .then(|| advice::open_voter_records(&open.join(", ")));
-    let all = error.chain(excluded).chain(list).chain(open);
+    let disputed = status.disputed.map(|index| {
+        format!(
+            "states differ after entry {index}, and no majority has this node's state. The state \
+             machine may read a clock, or depend on the order of a HashMap (docs/operating.md, \
+             \"State divergence\")"
+        )
+    });
+    let all = error
+        .chain(excluded)
+        .chain(list)
+        .chain(open)
+        .chain(disputed);
     let stall = status.unfit.filter(|reason| reason.is_stall());
     all.chain(snapshots)
         .chain(stall.map(|stall| stall.to_string()))

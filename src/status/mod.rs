@@ -87,6 +87,9 @@ pub struct Status {
     /// ([`StateMachine::digest`](crate::StateMachine::digest)); 0 before the first comparison since
     /// its start.
     pub verified: Index,
+    /// The last entry after which a peer had another state, unless a majority has had this node's
+    /// state there or since.
+    pub disputed: Option<Index>,
     /// How often a peer had another state than this node after the same entry, or other outputs.
     pub state_mismatches: u64,
     /// The latency of the flushes of the log (`fsync`), in microseconds.

@@ -155,6 +155,7 @@ fn without_a_majority_all_count_the_difference_and_none_stops() {
             status.error.is_none() && status.verified < index,
             "{status}"
         );
+        assert_eq!(status.disputed, Some(index));
         assert_eq!(status.last, index, "a comparison appends nothing");
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct Digests {
     verified: AtomicU64,
     /// How often a peer had another digest.
     mismatches: AtomicU64,
+    /// The last index at which a peer had another state.
+    disputed: AtomicU64,
 }
 
 impl Digests {
@@ -71,6 +73,14 @@ impl Digests {
 
     pub(crate) fn note_verified(&self, _: &NetworkWriter, index: Index) {
         self.verified.fetch_max(index, Ordering::Relaxed);
+    }
+
+    pub(super) fn disputed(&self) -> Option<Index> {
+        Some(self.disputed.load(Ordering::Relaxed)).filter(|index| *index > self.verified())
+    }
+
+    pub(crate) fn note_disputed(&self, _: &NetworkWriter, index: Index) {
+        self.disputed.fetch_max(index, Ordering::Relaxed);
     }
 
     pub(super) fn mismatches(&self) -> u64 {

@@ -108,6 +108,7 @@ impl Shared {
             is_host_slow: self.host.is_slow(),
             apply_times: watermarks.apply_times(),
             verified: self.digests.verified(),
+            disputed: self.digests.disputed(),
             state_mismatches: self.digests.mismatches(),
             slow_calls: self.report.slow_calls.get(),
             pending: self.requests.table.taken(),

@@ -58,6 +58,7 @@ impl DigestExchange {
             return;
         };
         if finding.differs {
+            shared.digests.note_disputed(writer, finding.index);
             shared.digests.count_mismatch(writer);
             if let Some(suppressed) = self.log_limiter.allow(shared.clock.now_us(), peer.to_u64()) {
                 let ((node, group), index) = (shared.ids(), finding.index);
