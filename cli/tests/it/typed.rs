@@ -139,10 +139,10 @@ fn each_form_is_shown_but_only_in_the_log_of_a_typed_service() {
         (b"\0\x02\x01\0\xc3", "version 1 (not sealed): true"),
         (&cut_off, r#"version 2: {"$msgpack":"9201"}"#),
     ];
-    let later = sealed(b"\xa5Drain", u32::MAX);
+    let strict = sealed(b"\xa5Drain", u32::MAX);
     // The kind and the payload of the entry that is proof, and its text.
     let proofs: [(u8, &[u8], &str); _] = [
-        (1, &later, r#"version 2 (from a later release): "Drain""#),
+        (1, &strict, r#"version 2: "Drain""#),
         (
             2,
             b"\x01\0\0\0\x05\x05\0\0\0\0\x07\x92\x01\x80",

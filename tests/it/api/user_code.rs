@@ -328,7 +328,7 @@ fn a_failure_that_may_leave_the_state_wrong_stops_the_group() {
     ] {
         check(method, true, Outcome::Stop(method));
     }
-    check("end_session", true, Outcome::Stop("apply"));
+    check("end_session", true, Outcome::Stop("end_session"));
 }
 
 #[test]
