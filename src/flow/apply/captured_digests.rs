@@ -39,6 +39,7 @@ const NEVER: u64 = u64::MAX;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CapturedEntry {
     pub(crate) index: Index,
+    #[cfg_attr(not(feature = "sim"), expect(dead_code))]
     pub(crate) stamp: EntryStamp,
 }
 
