@@ -17,6 +17,8 @@ use super::*;
 struct Count {
     count: Arc<AtomicU64>,
     captures: Arc<AtomicU64>,
+    /// The counts that were captured.
+    captured: Arc<Mutex<BTreeSet<u64>>>,
     /// A digest is computed only while this gate is open.
     gate: Journal,
     /// 1: the computation returns an error. 2: it panics.
@@ -41,6 +43,7 @@ impl StateMachine for Count {
         let (version, gate) = (self.version, self.gate.clone());
         let value = self.count.load(Ordering::Relaxed) + u64::from(version);
         let failure = self.failure.load(Ordering::Relaxed);
+        self.captured.lock().expect("no panic").insert(value);
         Ok(Box::new(move || {
             gate.pass();
             match failure {
@@ -82,8 +85,10 @@ fn verified(cluster: &TestCluster) -> [Index; 3] {
 /// A machine whose captures are counted together with those of `watched`.
 fn watched_by(watched: &Count) -> impl Fn() -> Count + use<> {
     let (captures, failure) = (watched.captures.clone(), watched.failure.clone());
+    let captured = watched.captured.clone();
     move || Count {
         captures: captures.clone(),
+        captured: captured.clone(),
         failure: failure.clone(),
         ..Count::default()
     }
@@ -175,6 +180,8 @@ fn a_node_that_catches_up_skips_the_intervals_that_it_has_missed() {
     assert_eq!(verified(&cluster), [last; 3]);
     let captures = watched.captures.load(Ordering::Relaxed);
     assert!(captures < 20, "{captures}, with those of the simulator");
+    let captured = watched.captured.lock().expect("no panic");
+    assert_eq!(captured.range(1..90).next(), None, "{captured:?}");
 }
 
 #[test]

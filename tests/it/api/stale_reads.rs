@@ -51,7 +51,14 @@ fn a_read_with_a_lag_waits_for_the_replay() {
         .sole_initial_member()
         .start(Machine::default())
         .expect("it starts");
-    (0..COMMANDS).for_each(|_| _ = commit(&node, b"x"));
+    // The apply stage looks for reads only after many entries.
+    let commands = 1 + 40 * 50;
+    commit(&node, b"x");
+    for _ in 0..40 {
+        let sent = [(); 50].map(|()| node.propose(b"x").expect("taken"));
+        sent.into_iter()
+            .for_each(|it| _ = answer(it).expect("applied"));
+    }
     node.shutdown().expect("it ends");
     let node = places
         .sole_initial_member()
@@ -59,7 +66,7 @@ fn a_read_with_a_lag_waits_for_the_replay() {
         .expect("it starts");
     let (max_age, max_lag) = (DEADLINE, u64::MAX);
     let how = Consistency::BoundedStaleness { max_age, max_lag };
-    assert_eq!(read(&node, how), COMMANDS);
+    assert_eq!(read(&node, how), commands);
 }
 
 /// Ends each batch after a slow command, so that reads get their turn during a replay.
@@ -70,7 +77,7 @@ impl StateMachine for Slow {
         batch.next();
         batch.end_here();
         self.0.count += 1;
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(Duration::from_micros(200));
         Ok(())
     }
 
