@@ -69,13 +69,7 @@ impl StaleReads {
 impl Engine {
     pub(super) fn on_stale_read(&mut self, read: &ReadRequest) {
         if self.stale_reads.held.is_none() || self.core.is_excluded() {
-            let watermarks = &self.shared.watermarks;
-            let index = (self.stale_reads).index_to_read(watermarks.committed.get(), u64::MAX);
-            let is_replaying = index > watermarks.applied.get();
-            if !(is_replaying && self.refuses_to_wait(read.token, index, read.max_wait)) {
-                self.answer_stale_read(read.token);
-            }
-            return;
+            return self.answer_stale_read(read.token);
         }
         if self.refuses_to_wait(read.token, self.last_to_replay(), read.max_wait) {
             return;
