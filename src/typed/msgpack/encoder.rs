@@ -4,6 +4,7 @@ use serde::Serialize;
 use serde::ser::{self, Serializer};
 
 use crate::typed::msgpack::error::{Error, Result};
+use crate::typed::msgpack::hints::{self, Hint};
 use crate::typed::msgpack::token::{NIL, SOME, Token};
 
 /// A newtype of this name wraps the type and the bytes of an extension, as in the crate `rmpv`.
@@ -470,7 +471,8 @@ macro_rules! structs {
             }
 
             #[inline]
-            fn skip_field(&mut self, _: &'static str) -> Result<()> {
+            fn skip_field(&mut self, name: &'static str) -> Result<()> {
+                hints::note(|| Hint::SkippedField(name));
                 self.encoder.encoding.has_skipped = true;
                 Ok(())
             }

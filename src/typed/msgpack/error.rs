@@ -2,7 +2,10 @@
 
 use std::fmt::{self, Display};
 
+use serde::de::{Expected, Unexpected};
 use serde::{de, ser};
+
+use crate::typed::msgpack::hints::{self, Hint};
 
 /// A deep value shows only its outermost steps and its innermost ones.
 const SHOWN_STEPS: usize = 6;
@@ -26,7 +29,6 @@ struct Details {
 enum Cause {
     TooDeep(usize),
     MissingField(&'static str),
-    UnknownVariant(String, &'static [&'static str]),
     Other(String),
 }
 
@@ -99,14 +101,6 @@ impl Error {
             _ => None,
         }
     }
-
-    /// The variants of an enum that has got another name.
-    pub(in crate::typed) fn known_variants(&self) -> Option<&'static [&'static str]> {
-        match self.0.cause {
-            Cause::UnknownVariant(_, variants) => Some(variants),
-            _ => None,
-        }
-    }
 }
 
 impl Display for Error {
@@ -122,9 +116,6 @@ impl Display for Error {
                     f,
                     "the field `{name}` is missing, and has no #[serde(default)]"
                 )
-            }
-            Cause::UnknownVariant(name, variants) => {
-                <de::value::Error as de::Error>::unknown_variant(name, variants).fmt(f)
             }
             Cause::Other(what) => f.write_str(what),
         }
@@ -145,10 +136,25 @@ impl de::Error for Error {
     }
 
     fn missing_field(name: &'static str) -> Self {
+        hints::note(|| Hint::MissingField(name));
         Self::of(Cause::MissingField(name))
     }
 
     fn unknown_variant(name: &str, variants: &'static [&'static str]) -> Self {
-        Self::of(Cause::UnknownVariant(name.into(), variants))
+        hints::note(|| Hint::Variants(variants));
+        Self::new(de::value::Error::unknown_variant(name, variants))
+    }
+
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        hints::note(|| match found {
+            Unexpected::Option => Hint::Expected(expected.to_string()),
+            _ => Hint::WrongKind,
+        });
+        Self::new(de::value::Error::invalid_type(found, expected))
+    }
+
+    fn invalid_length(len: usize, expected: &dyn Expected) -> Self {
+        hints::note(|| Hint::WrongLength(len));
+        Self::new(de::value::Error::invalid_length(len, expected))
     }
 }

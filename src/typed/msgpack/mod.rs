@@ -11,6 +11,7 @@ mod compare;
 mod decoder;
 mod encoder;
 mod error;
+mod hints;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -25,6 +26,7 @@ use decoder::decode_whole_tuples;
 pub(super) use decoder::{decode, decode_known_fields};
 pub(super) use encoder::{Encoding, SomeNil, encode};
 pub(super) use error::{Error, Result};
+pub(super) use hints::{Hint, observe};
 pub(super) use token::{Token, split_value};
 
 /// A message nests at most this deep, so that no command overflows the stack of every node.

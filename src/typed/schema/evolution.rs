@@ -1,10 +1,10 @@
 //! Decides whether a type may follow another one: whether it reads every value of the earlier type,
 //! and keeps all of that value.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::typed::msgpack::{Error, Result};
-use crate::typed::schema::{Id, Member, Node, Schema};
+use crate::typed::schema::{Id, Member, Node, Outline, Schema};
 
 /// What the values of a type are for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,9 +89,7 @@ impl Comparison<'_> {
             }
             (Node::Struct(old), Node::Struct(new)) => self.members(old, new, "field"),
             (Node::Enum(old), Node::Enum(new)) => self.members(old, new, "variant"),
-            (Node::Tagged(old_tag, old), Node::Tagged(tag, new)) if old_tag == tag => {
-                self.tagged(old, new)
-            }
+            (Node::Outlined(old), Node::Outlined(new)) => self.outlines(old, new),
             (Node::NoContent, Node::Struct(new)) => Ok(self
                 .members(&[], new, "field")?
                 .or(Change::of("it has got braces"))),
@@ -108,6 +106,8 @@ impl Comparison<'_> {
             (_, Node::Option(new)) => {
                 Ok(self.nodes(old_id, *new)?.or(Change::of("it is optional")))
             }
+            (Node::Outlined(old), new) => self.outlines(old, &new.outline()),
+            (old, Node::Outlined(new)) => self.outlines(&old.outline(), new),
             (old, new) => self.mismatch(old, new),
         }
     }
@@ -128,19 +128,43 @@ impl Comparison<'_> {
         Err(Error::new(what))
     }
 
-    /// The values themselves show whether a field has another name or type.
-    fn tagged(&self, old: &[(String, usize)], new: &[(String, usize)]) -> Result<Change> {
-        let fields_in = |variants: &[(String, usize)], name: &str| {
-            variants.iter().find(|it| it.0 == name).map(|it| it.1)
-        };
-        let mut names = old.iter().chain(new).map(|(name, _)| name);
-        names.try_fold(Change::None, |change, name| {
-            let part = match (fields_in(old, name), fields_in(new, name)) {
-                (None, _) => Ok(Change::of("the variant is new")),
-                (_, None) => self.forbid(gone("variant")),
-                (old, new) if new < old => Err(Error::new(gone("field"))),
-                (old, new) if new > old => Ok(Change::of("the variant has a new field")),
-                _ => Ok(Change::None),
+    /// An outline shows no default and no alias of a field. So it forbids only a loss that is
+    /// certain, and the stored values themselves show whether the type still reads them.
+    fn outlines(&self, old: &Outline, new: &Outline) -> Result<Change> {
+        let mut change = Change::None;
+        if !new.variants.is_empty() {
+            change = self.named(&old.variants, &new.variants, "variant")?;
+        }
+        if let (Some(old), Some(new)) = (&old.fields, &new.fields) {
+            change = change.or(self.named(old, new, "field")?);
+        }
+        for (index, (old, new)) in old.elements.iter().zip(&new.elements).enumerate() {
+            let part = self.outlines(old, new);
+            change = change.or(placed(part, |error| error.in_element(index))?);
+        }
+        Ok(match change {
+            Change::None if old != new => Change::of("it has other values now"),
+            change => change,
+        })
+    }
+
+    fn named(
+        &self,
+        old: &BTreeMap<String, Outline>,
+        new: &BTreeMap<String, Outline>,
+        kind: &str,
+    ) -> Result<Change> {
+        let added = new.keys().filter(|name| !old.contains_key(*name));
+        (old.keys().chain(added)).try_fold(Change::None, |change, name| {
+            let part = match (old.get(name), new.get(name)) {
+                (Some(old), Some(new)) => self.outlines(old, new),
+                (None, _) => Ok(Change::of(&format!("the {kind} is new"))),
+                _ if kind == "variant" => self.forbid(gone(kind)),
+                _ if self.rules == Rules::Input => Ok(Change::of("the field has lost this name")),
+                _ => Err(Error::new(
+                    "the field is gone, and earlier clients would miss it: keep the stored name by \
+                     #[serde(rename)]",
+                )),
             };
             Ok(change.or(placed(part, |error| error.in_field(name))?))
         })
@@ -199,13 +223,30 @@ fn placed(change: Result<Change>, place: impl Fn(Error) -> Error) -> Result<Chan
 }
 
 impl Node {
+    /// The names of a struct, for a comparison with a type that has `flatten`. A field with an
+    /// alias does not show which name it writes.
+    fn outline(&self) -> Outline {
+        let names = |fields: &[Member]| {
+            let name =
+                |it: &Member| (it.names.len() == 1).then(|| (it.name().into(), Outline::default()));
+            fields.iter().map(name).collect()
+        };
+        let fields = match self {
+            Self::Struct(fields) => names(fields),
+            _ => None,
+        };
+        Outline {
+            fields,
+            ..Outline::default()
+        }
+    }
+
     fn describe(&self) -> String {
         let text = match self {
             Self::Integer(0, max) => return format!("a u{}", max.count_ones()),
             Self::Integer(_, max) => return format!("an i{}", max.count_ones() + 1),
             Self::Tuple(elements) => return format!("a tuple of {}", elements.len()),
-            Self::Tagged(tag, _) => return format!("an enum with the tag `{tag}`"),
-            Self::Opaque | Self::Any => "any value",
+            Self::Opaque | Self::Outlined(_) | Self::Any => "any value",
             Self::NoContent => "a variant without content",
             Self::Unit => "`()`",
             Self::Bool => "a bool",

@@ -3,22 +3,28 @@
 //! | file | job |
 //! |---|---|
 //! | `trace.rs` | finds the schema of a type, by asking its `Deserialize` |
-//! | `sample.rs` | makes up values for that search |
-//! | `tagged.rs` | finds the variants of an enum with `#[serde(tag)]` |
+//! | `sample.rs` | makes up values for that |
+//! | `outline.rs` | finds the names below `tag`, `untagged` and `flatten`, which hide them from `trace.rs` |
+//! | `search.rs`, `value.rs` | make up values for that |
 //! | `evolution.rs` | decides whether a release may follow another one |
 //! | `projection.rs` | rewrites a value so that an earlier release reads it |
 //!
 //! Logs and snapshots store schemas, so keep the names of these variants and fields.
 
 mod evolution;
+mod outline;
 mod projection;
 mod sample;
-mod tagged;
+mod search;
+#[cfg(test)]
+mod tests;
 mod trace;
+mod value;
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use evolution::{Change, Rules};
+use outline::Outline;
 
 /// The position of a node in its schema.
 type Id = usize;
@@ -32,11 +38,11 @@ pub(super) struct Schema {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Node {
-    /// The type does not show what it expects: it has `flatten` or `untagged`, or a `Deserialize`
-    /// of its own that takes what it finds.
+    /// The type does not show what it expects: it has `tag`, `untagged` or `flatten`, or a
+    /// `Deserialize` of its own that takes what it finds.
     Opaque,
-    /// An enum with `tag` shows only that tag, and its variants with the number of their fields.
-    Tagged(String, Vec<(String, usize)>),
+    /// An opaque type, with what its values have shown.
+    Outlined(Box<Outline>),
     /// The type keeps any value, as `serde_json::Value` does.
     Any,
     /// The variant is stored as its name alone.
@@ -103,6 +109,6 @@ impl Schema {
 
 impl Node {
     fn hides_names(&self) -> bool {
-        matches!(self, Self::Opaque | Self::Tagged(..))
+        matches!(self, Self::Opaque | Self::Outlined(_))
     }
 }

@@ -11,12 +11,13 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use serde::Serialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
 
 use crate::typed::msgpack::{Error, Result};
 use crate::typed::schema::sample::{Sample, SampleFields};
-use crate::typed::schema::tagged::{self, Entries};
+use crate::typed::schema::search::{Search, is_adjacently_tagged};
 use crate::typed::schema::{Id, Member, Node, Schema};
 
 type Name = &'static str;
@@ -45,8 +46,6 @@ enum Question<'a> {
     Identity(Name),
     /// Which field does a struct miss that gets only these?
     Missing(&'a [Name]),
-    /// With which error does a type that takes any value refuse this map?
-    Refusal(Entries),
 }
 
 enum Answer {
@@ -55,7 +54,6 @@ enum Answer {
     /// Equal for a name and its aliases.
     Identity(u64),
     Missing(Name),
-    Refusal(Error),
 }
 
 #[derive(Clone)]
@@ -73,21 +71,25 @@ enum Shape {
 }
 
 impl Schema {
-    pub(in crate::typed) fn of<T: DeserializeOwned>() -> Self {
+    pub(in crate::typed) fn of<T: Serialize + DeserializeOwned>() -> Self {
         let mut tracer = Tracer {
-            deserialize: |probe| T::deserialize(probe).err(),
+            deserialize: |probe| drop(T::deserialize(probe)),
             path: Vec::new(),
             nodes: Vec::new(),
             known: HashMap::new(),
         };
         let root = tracer.trace();
         let nodes = tracer.nodes;
-        Self { nodes, root }
+        let mut schema = Self { nodes, root };
+        if schema.has_opaque_part() {
+            schema.outline_opaque_parts(Search::of::<T>());
+        }
+        schema
     }
 }
 
 struct Tracer {
-    deserialize: fn(Probe<'_>) -> Option<Error>,
+    deserialize: fn(Probe<'_>),
     path: Vec<Step>,
     nodes: Vec<Node>,
     /// The types that were met, by the name of their visitor and by their members.
@@ -104,13 +106,8 @@ impl Tracer {
             may_recur: true,
         };
         // A sample may make a type panic.
-        let error = catch_unwind(AssertUnwindSafe(|| (self.deserialize)(probe)));
-        match (question, error) {
-            (Question::Refusal(_), Ok(Some(error))) if error.to_string() != END => {
-                Some(Answer::Refusal(error))
-            }
-            _ => answer,
-        }
+        _ = catch_unwind(AssertUnwindSafe(|| (self.deserialize)(probe)));
+        answer
     }
 
     fn at<T>(&mut self, step: Step, run: impl FnOnce(&mut Self) -> T) -> T {
@@ -132,13 +129,6 @@ impl Tracer {
     fn trace(&mut self) -> Id {
         let (shape, visitor) = self.shape();
         let names = match &shape {
-            Shape::Leaf(Node::Opaque) => {
-                let tagged = tagged::trace(|entries| match self.ask(Question::Refusal(entries)) {
-                    Some(Answer::Refusal(error)) => Some(error),
-                    _ => None,
-                });
-                return self.leaf(&tagged.unwrap_or(Node::Opaque));
-            }
             Shape::Leaf(leaf) => return self.leaf(leaf),
             Shape::Identifier => return self.leaf(&Node::Opaque),
             Shape::Map if matches!(self.at(Step::Element(0), Self::shape).0, Shape::Identifier) => {
@@ -171,10 +161,11 @@ impl Tracer {
         id
     }
 
+    /// Equal leaves share a node, but each opaque one gets an outline of its own.
     fn leaf(&mut self, leaf: &Node) -> Id {
         self.nodes
             .iter()
-            .position(|it| it == leaf)
+            .position(|it| it == leaf && *it != Node::Opaque)
             .unwrap_or_else(|| {
                 self.nodes.push(leaf.clone());
                 self.nodes.len() - 1
@@ -225,11 +216,9 @@ struct Probe<'a> {
     may_recur: bool,
 }
 
-const END: &str = "the probe has ended";
-
 /// Ends a probe.
 fn end<T>() -> Result<T> {
-    Err(Error::new(END))
+    Err(Error::new("the probe has ended"))
 }
 
 impl<'a> Probe<'a> {
@@ -297,10 +286,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         deserialize_ignored_any => Node::Opaque,
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if let ([], Question::Refusal(entries)) = (self.path, self.question) {
-            return visitor.visit_map(entries);
-        }
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
         if type_name::<V::Value>() == type_name::<serde_json::Value>() {
             return self.leaf(Node::Any);
         }
@@ -359,6 +345,10 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     where
         V: Visitor<'de>,
     {
+        // Its fields are the tag and the content, whose type depends on the tag.
+        if is_adjacently_tagged(&(&visitor as &dyn de::Expected).to_string()) {
+            return self.leaf(Node::Opaque);
+        }
         if let ([], Question::Missing(given)) = (self.path, self.question) {
             let error = visitor.visit_map(SampleFields(given)).err();
             *self.answer = error.and_then(|it| it.lacking_field()).map(Answer::Missing);

@@ -279,23 +279,33 @@ changes! {
         Old(1, 2) => New(1, 2, 0), None, 1, Refused("it was a tuple of 2, and is a tuple of 3 now");
     a_field_of_a_tagged_enum_is_renamed:
         { #[serde(tag = "kind")] enum New { Run { owner: Option<String> } } }
-        Tagged::Run { user: ada() } => New::Run { owner: ada() }, None, 1, Refused("at `user`: the type has no field of this name");
+        Tagged::Run { user: ada() } => New::Run { owner: ada() }, None, 1, Refused("`Run.user`: the field is gone");
+    a_field_that_no_outline_shows_is_renamed:
+        { struct Old { #[serde(flatten)] job: Job, #[serde(skip_serializing_if = "Option::is_none")] team: Option<String> }
+          struct New { #[serde(flatten)] job: Job, #[serde(skip_serializing_if = "Option::is_none")] group: Option<String> } }
+        Old { job: job(), team: ada() } => New { job: job(), group: ada() }, None, 1, Refused("at `team`: the type has no field of this name");
+    an_untagged_enum_gets_a_variant:
+        { #[serde(untagged)] enum Old { Id(u32) } #[serde(untagged)] enum New { Id(u32), Name(String) } }
+        Old::Id(1) => New::Id(1), Some(New::Name("ada".into())), 1, Waits;
+    an_untagged_enum_gets_a_variant_without_a_version:
+        { #[serde(untagged)] enum Old { Id(u32) } #[serde(untagged)] enum New { Id(u32), Name(String) } }
+        Old::Id(1) => New::Id(1), None, 0, Refused("`items`: it has other values now. Nothing has changed: raise App::VERSION");
+    an_unused_flattened_struct_gets_a_field_without_a_version:
+        { struct Old { #[serde(flatten)] job: Job } struct New { #[serde(flatten)] job: Job, #[serde(default)] cores: u8 } }
+        None::<Old> => None::<New>, None, 0, Refused("`items.cores`: the field is new. Nothing has changed: raise App::VERSION");
     a_tagged_enum_gets_a_field_without_a_version:
         { #[serde(tag = "kind")] enum New { Run { user: Option<String>, #[serde(default)] cores: u8 } } }
-        Tagged::Run { user: ada() } => New::Run { user: ada(), cores: 0 }, None, 0, Refused("`items.Run`: the variant has a new field. Nothing has changed: raise App::VERSION");
+        Tagged::Run { user: ada() } => New::Run { user: ada(), cores: 0 }, None, 0, Refused("`items.Run.cores`: the field is new. Nothing has changed: raise App::VERSION");
     a_strict_tagged_enum_gets_a_variant_without_a_version:
         { #[serde(tag = "kind", deny_unknown_fields)] enum New { Run { user: Option<String> }, Hold } }
         Tagged::Run { user: ada() } => New::Run { user: ada() }, None, 0, Refused("`items.Hold`: the variant is new");
     an_unused_variant_of_a_tagged_enum_is_removed:
         { #[serde(tag = "kind")] enum Old { Run { user: Option<String> }, Hold } }
         Old::Run { user: ada() } => Tagged::Run { user: ada() }, None, 1, Refused("`items.Hold`: the variant is gone");
-    a_flattened_struct_gets_a_field_without_a_version:
-        { struct Old { #[serde(flatten)] job: Job } struct New { #[serde(flatten)] job: Job, #[serde(default)] cores: u8 } }
-        Old { job: job() } => New { job: job(), cores: 0 }, None, 0, Refused("cores`: it appears");
     a_struct_in_a_tagged_enum_is_renamed_and_has_a_default:
         { #[derive(Default)] struct Limits { cores: u8 } #[serde(tag = "kind")] enum Old { Run { limits: Limits } }
           #[serde(tag = "kind")] enum New { Run { #[serde(default)] quota: Limits } } }
-        Old::Run { limits: Limits { cores: 4 } } => New::Run { quota: Limits { cores: 4 } }, None, 1, Refused("at `limits`: the type has no field of this name");
+        Old::Run { limits: Limits { cores: 4 } } => New::Run { quota: Limits { cores: 4 } }, None, 1, Refused("`Run.limits`: the field is gone");
     a_list_becomes_a_set:
         { struct Old { tags: Vec<u8> } struct New { tags: BTreeSet<u8> } }
         Old { tags: vec![1, 1] } => New { tags: [1].into() }, None, 1, Refused("it was a sequence, and is a set now");
