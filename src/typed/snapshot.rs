@@ -218,7 +218,8 @@ pub(super) fn adopt_initial<A: App>(state: &mut A, recorded: &[u8]) -> msgpack::
     let (first, _) = msgpack::decode::<A>(recorded, MAX_DEPTH)?;
     let (bytes, _) = encode(&first, MAX_DEPTH, SomeNil::Mark)?;
     // An equal state stays, with the fields that serde skips.
-    if !own.is_ok_and(|(own, _)| msgpack::require_equal(&own, &bytes).is_ok()) {
+    let own = own.and_then(|(own, _)| msgpack::ordered_hash(&own));
+    if own.ok() != Some(msgpack::ordered_hash(&bytes)?) {
         *state = first;
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Compares encoded values, whatever the order of their elements and entries.
 //!
 //! The bytes do not tell a `HashSet` from a `Vec`, and two equal `HashSet`s have different orders.
-//! So no comparison here sees the order of a sequence. The input comes from the encoder, or has
+//! So only `ordered_hash` sees the order of a sequence. The input comes from the encoder, or has
 //! passed the decoder, which has bounded its depth.
 
 use std::collections::{HashMap, HashSet};
@@ -13,13 +13,18 @@ use crate::typed::msgpack::token::{NIL, Token, split_value};
 
 /// A hash of a value. Nodes compare it, so a change needs another version of the digests.
 pub(in crate::typed) fn hash(mut value: &[u8]) -> Result<u64> {
-    hash_next(&mut value)
+    hash_next::<false>(&mut value)
 }
 
-fn hash_next(input: &mut &[u8]) -> Result<u64> {
+/// A hash that sees the order of each sequence, and so differs for two equal `HashSet`s.
+pub(in crate::typed) fn ordered_hash(mut value: &[u8]) -> Result<u64> {
+    hash_next::<true>(&mut value)
+}
+
+fn hash_next<const IS_ORDERED: bool>(input: &mut &[u8]) -> Result<u64> {
     let (kind, bits): (u64, u64) = match Token::read(input)? {
         Token::Nil => (0, 0),
-        Token::Some => (1, hash_next(input)?),
+        Token::Some => (1, hash_next::<IS_ORDERED>(input)?),
         Token::Bool(value) => (2, value.into()),
         Token::Unsigned(value) => (3, value),
         Token::Signed(value) => (4, value.cast_unsigned()),
@@ -31,13 +36,21 @@ fn hash_next(input: &mut &[u8]) -> Result<u64> {
         Token::Str(bytes) => return Ok(xxh3_64_with_seed(bytes, 8)),
         Token::Bin(bytes) => return Ok(xxh3_64_with_seed(bytes, 9)),
         Token::Ext(kind, bytes) => (10, xxh3_64_with_seed(bytes, kind as u64)),
+        Token::Array(len) if IS_ORDERED => {
+            let add = |all, _| Ok::<_, Error>(mix(all, hash_next::<true>(input)?));
+            (11, (0..len).try_fold(0, add)?)
+        }
         Token::Array(len) => {
-            let add = |sum: u64, _| Ok::<_, Error>(sum.wrapping_add(hash_next(input)?));
+            let add =
+                |sum: u64, _| Ok::<_, Error>(sum.wrapping_add(hash_next::<IS_ORDERED>(input)?));
             (11, (0..len).try_fold(0, add)?)
         }
         Token::Map(len) => {
             let add = |sum: u64, _| {
-                let (key, value) = (hash_next(input)?, hash_next(input)?);
+                let (key, value) = (
+                    hash_next::<IS_ORDERED>(input)?,
+                    hash_next::<IS_ORDERED>(input)?,
+                );
                 Ok::<_, Error>(sum.wrapping_add(mix(key, value)))
             };
             (12, (0..len).try_fold(0, add)?)

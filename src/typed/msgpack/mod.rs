@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 
 use crate::typed::buffer::with_buffer;
 
-pub(super) use compare::{hash, require_equal, require_kept};
+pub(super) use compare::{hash, ordered_hash, require_equal, require_kept};
 use decoder::decode_whole_tuples;
 pub(super) use decoder::{decode, decode_known_fields};
 pub(super) use encoder::{Encoding, SomeNil, encode};

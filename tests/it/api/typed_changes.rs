@@ -476,6 +476,22 @@ fn new_fields_and_another_initial_state_leave_all_nodes_equal() {
 }
 
 #[test]
+fn an_initial_list_in_another_order_leaves_all_nodes_equal() {
+    let list = |items: [u8; 2]| {
+        move || {
+            machine(List::<u8, 0> {
+                items: items.into(),
+            })
+        }
+    };
+    let mut cluster = TestCluster::new(1, 3, list([1, 2]));
+    let cluster = &mut cluster;
+    propose::<List<u8, 0>>(cluster, CANARY, &3).expect("applied");
+    cluster.restart_with(CANARY, list([2, 1])).expect("started");
+    assert_eq!(view::<List<u8, 0>>(cluster, CANARY).items, [1, 2, 3]);
+}
+
+#[test]
 fn a_node_refuses_a_query_with_a_filter_that_it_does_not_know() {
     let mut cluster = TestCluster::new(1, 3, || machine(Counter::default()));
     // Like a client of release 2.
