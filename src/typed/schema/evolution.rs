@@ -128,8 +128,8 @@ impl Comparison<'_> {
         Err(Error::new(what))
     }
 
-    /// An outline shows no default and no alias of a field. So it forbids only a loss that is
-    /// certain, and the stored values themselves show whether the type still reads them.
+    /// An outline shows no defaults and no exact types. So it forbids only the loss of a name, and
+    /// the stored values show whether the type still reads them.
     fn outlines(&self, old: &Outline, new: &Outline) -> Result<Change> {
         let mut change = Change::None;
         if !new.variants.is_empty() {
@@ -157,14 +157,15 @@ impl Comparison<'_> {
         let added = new.keys().filter(|name| !old.contains_key(*name));
         (old.keys().chain(added)).try_fold(Change::None, |change, name| {
             let part = match (old.get(name), new.get(name)) {
-                (Some(old), Some(new)) => self.outlines(old, new),
+                (Some(old), Some(new)) if old.is_alias || !new.is_alias => self.outlines(old, new),
                 (None, _) => Ok(Change::of(&format!("the {kind} is new"))),
-                _ if kind == "variant" => self.forbid(gone(kind)),
-                _ if self.rules == Rules::Input => Ok(Change::of("the field has lost this name")),
-                _ => Err(Error::new(
-                    "the field is gone, and earlier clients would miss it: keep the stored name by \
-                     #[serde(rename)]",
-                )),
+                (_, None) if kind == "variant" && self.rules == Rules::Transient => Ok(Change::of("the variant is gone")),
+                // No projection could give it the earlier name during a rollout.
+                _ => Err(Error::new(format!(
+                    "the {kind} is gone, and earlier releases would miss it: keep the stored name by \
+                     #[serde(rename)], without an alias, and without skip_serializing_if beside \
+                     `flatten`"
+                ))),
             };
             Ok(change.or(placed(part, |error| error.in_field(name))?))
         })

@@ -48,6 +48,9 @@ pub(super) struct Outline {
     /// of its fields, which is known without a value.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) count: usize,
+    /// The variant is read under this name, and written under another.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_alias: bool,
     /// `None`: no value of the part is known that is a map.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fields: Option<BTreeMap<String, Outline>>,
@@ -81,10 +84,13 @@ impl Schema {
             outlines: Vec::new(),
         };
         explorer.visit(self, self.root, &Value::poison(), &[]);
-        if !explorer.search.is_exhausted() {
-            for (id, outline) in explorer.outlines {
-                self.nodes[id] = Node::Outlined(Box::new(outline));
-            }
+        if explorer.search.is_exhausted() {
+            return tracing::warn!(
+                "types too large, so a change below tag, untagged or flatten goes unchecked"
+            );
+        }
+        for (id, outline) in explorer.outlines {
+            self.nodes[id] = Node::Outlined(Box::new(outline));
         }
     }
 }
@@ -151,10 +157,12 @@ impl Explorer {
     fn explore(&mut self, root: &Value, place: &[Step], outline: &mut Outline) {
         let probe = self.search.probe(root, place);
         let expected = BTreeSet::from_iter(probe.expected().into_iter().map(String::from));
-        let variants = self.search.variants(root, place);
+        let variants = self.search.variants(root, place, &probe);
         // For example, "struct Job" names a type, and "a sequence" does not.
         let words = expected.iter().cloned();
-        let words = BTreeSet::from_iter(words.chain(variants.iter().map(|it| it.to_string())));
+        let words = BTreeSet::from_iter(
+            words.chain(variants.iter().filter_map(|it| Some(it.as_text()?.into()))),
+        );
         let own_type = Some(words)
             .filter(|it| it.len() > 1 || it.iter().any(|it| it.contains(char::is_uppercase)));
         let is_inside_itself = own_type.is_some() && self.outer_types.contains(&own_type);
@@ -165,25 +173,42 @@ impl Explorer {
         for (bit, primitive) in PRIMITIVES.iter().enumerate() {
             outline.kinds |= u64::from(expected.contains(*primitive)) << bit;
         }
-        for name in variants {
-            let root = root.with(place, Value::Map(Vec::new()));
-            let content = outline.variants.entry(name.into()).or_default();
-            self.explore(&root, &Step::name(name).below(place), content);
+        let mut names = BTreeSet::new();
+        for variant in &variants {
+            let written = self.search.written_name(root, place, &probe, variant);
+            if let Some(content) = variant_of(outline, variant, written.as_deref(), &mut names) {
+                let root = root.with(place, Value::Map(Vec::new()));
+                self.explore(
+                    &root,
+                    &Step::Entry(vec![variant.clone()]).below(place),
+                    content,
+                );
+            }
         }
         let mut structs = BTreeSet::new();
         for (bit, seed) in (PRIMITIVES.len()..).zip(seeds()) {
             let findings = self.search.all(root, place, &probe, seed);
             for bare in &findings.tagged {
-                variant_of(outline, bare).count = self.count_fields(&bare.root, place);
+                if let Some(name) = variant_in(&bare.root, place, bare.tag).and_then(Value::as_text)
+                {
+                    outline.variants.entry(name.into()).or_default().count =
+                        self.count_fields(&bare.root, place);
+                }
             }
-            for value in findings.values {
-                let Some((root, skipped)) = self.as_written(&value.root, place) else {
+            for Found { root: given, tag } in findings.values {
+                let Some((root, skipped)) = self.as_written(&given, place) else {
                     continue;
                 };
                 outline.kinds |= 1 << bit;
-                let names =
-                    self.explore_parts(&root, place, &value, skipped, variant_of(outline, &value));
-                structs.extend(names.filter(|_| value.tag.is_none()));
+                let written = variant_in(&root, place, tag).and_then(Value::as_text);
+                match variant_in(&given, place, tag) {
+                    None => structs.extend(self.explore_parts(&root, place, tag, skipped, outline)),
+                    Some(variant) => {
+                        if let Some(fields) = variant_of(outline, variant, written, &mut names) {
+                            self.explore_parts(&root, place, tag, skipped, fields);
+                        }
+                    }
+                }
             }
         }
         outline.count = outline.count.max(structs.len());
@@ -213,7 +238,7 @@ impl Explorer {
         &mut self,
         root: &Value,
         place: &[Step],
-        value: &Found,
+        tag: Option<&str>,
         mut skipped: Vec<&str>,
         outline: &mut Outline,
     ) -> Option<BTreeSet<String>> {
@@ -241,7 +266,7 @@ impl Explorer {
         let fields = outline.fields.get_or_insert_default();
         for name in &names {
             let field = fields.entry(name.clone()).or_default();
-            if value.tag.is_none_or(|(tag, _)| tag != name) {
+            if tag != Some(name) {
                 self.explore(root, &Step::name(name).below(place), field);
             }
         }
@@ -266,10 +291,24 @@ impl Explorer {
     }
 }
 
-/// The part of an outline to which a value belongs.
-fn variant_of<'a>(outline: &'a mut Outline, value: &Found) -> &'a mut Outline {
-    match value.tag {
-        Some((_, variant)) => outline.variants.entry(variant.into()).or_default(),
-        None => outline,
-    }
+/// The value of the tag of the part at `place`.
+fn variant_in<'a>(root: &'a Value, place: &[Step], tag: Option<&str>) -> Option<&'a Value> {
+    root.get(&Step::name(tag?).below(place))
+}
+
+/// The outline for the content of a variant, which the type has got by its name or position.
+/// `None`: the name is an alias, or the position leads to a variant that is among the `explored`.
+fn variant_of<'a>(
+    outline: &'a mut Outline,
+    given: &Value,
+    written: Option<&str>,
+    explored: &mut BTreeSet<String>,
+) -> Option<&'a mut Outline> {
+    let name = given
+        .as_text()
+        .or(written.filter(|it| !explored.contains(*it)))?;
+    explored.insert(name.into());
+    let content = outline.variants.entry(name.into()).or_default();
+    content.is_alias = written.is_some_and(|it| it != name);
+    (!content.is_alias).then_some(content)
 }

@@ -18,8 +18,10 @@ use serde::de::DeserializeOwned;
 use crate::typed::msgpack::{self, Hint, MAX_DEPTH, SomeNil, Token};
 use crate::typed::schema::value::{Step, Value};
 
-/// A type with fifty tagged variants of five fields takes about a tenth of these.
+/// Bounds the time of a node's start.
 const MAX_TRIALS: u32 = 200_000;
+/// The most variants that are tried by position.
+const MAX_POSITIONS: u64 = 128;
 /// No enum has a variant of this name.
 const UNKNOWN_NAME: &str = "\0";
 
@@ -77,8 +79,8 @@ impl Trial {
 #[derive(Clone)]
 pub(super) struct Found {
     pub(super) root: Value,
-    /// The name of the part's tag, and its variant.
-    pub(super) tag: Option<(&'static str, &'static str)>,
+    /// The name of the part's tag.
+    pub(super) tag: Option<&'static str>,
 }
 
 /// The values that a search has found for one place.
@@ -105,6 +107,26 @@ struct Part<'a> {
     probe: &'a Trial,
     /// The incomplete part around this one.
     outer: Option<&'a Part<'a>>,
+}
+
+impl<'a> Part<'a> {
+    fn outermost(place: &'a [Step], probe: &'a Trial) -> Self {
+        let outer = None;
+        Self {
+            place,
+            probe,
+            outer,
+        }
+    }
+
+    fn inner(&'a self, place: &'a [Step], probe: &'a Trial) -> Self {
+        let outer = Some(self);
+        Self {
+            place,
+            probe,
+            outer,
+        }
+    }
 }
 
 pub(super) struct Search {
@@ -157,34 +179,58 @@ impl Search {
 
     /// The place of a value in the map at `place`, if that map takes keys other than names.
     pub(super) fn map_value(&self, root: &Value, place: &[Step]) -> Option<Vec<Step>> {
-        // A struct takes a low number for the position of a field.
-        let keys = [Token::Str(b"1"), Token::Unsigned(127), Token::Bin(&[1; 16])];
-        let mut places = keys
-            .into_iter()
-            .map(|key| Step::Entry(vec![Value::leaf(key)]).below(place));
-        places.find(|value| self.is_read(root, value))
+        let at_key = Step::Key.below(place);
+        let probe = self.probe(root, &at_key);
+        let is_struct = probe
+            .expected()
+            .iter()
+            .any(|it| it.ends_with(" identifier"))
+            && self.variants(root, &at_key, &Trial::default()).is_empty();
+        let key = if is_struct {
+            // With `flatten`, a map may get the entries that no field has taken.
+            Value::text("1")
+        } else {
+            let root = self.first(root, Part::outermost(&at_key, &probe))?;
+            root.get(&at_key)?.clone()
+        };
+        Some(Step::Entry(vec![key]).below(place)).filter(|value| self.is_read(root, value))
     }
 
-    /// The variants of the enums that read `part` at `place`, and miss the unknown name in it.
-    fn refused_variants(&self, root: &Value, place: &[Step], part: Value) -> Vec<&'static str> {
-        let hints = self.trial(&root.with(place, part)).hints;
-        let lists = hints.iter().map(|hint| match hint {
+    /// The variants of the enums at `place`. An enum with `#[serde(other)]` refuses no name, and so
+    /// names none. It takes the position of a variant, and its last variant for all higher ones.
+    pub(super) fn variants(&self, root: &Value, place: &[Step], probe: &Trial) -> Vec<Value> {
+        let trial = self.trial(&root.with(place, Value::text(UNKNOWN_NAME)));
+        let names = trial.hints.iter().flat_map(|hint| match hint {
             Hint::Variants(names) => *names,
             _ => &[],
         });
-        lists.flatten().copied().collect()
-    }
-
-    pub(super) fn variants(&self, root: &Value, place: &[Step]) -> Vec<&'static str> {
-        self.refused_variants(root, place, Value::text(UNKNOWN_NAME))
+        let names = Vec::from_iter(names.map(|it| Value::text(it)));
+        let is_enum = |it: &&str| matches!(*it, "variant identifier" | "string or map");
+        if names.is_empty() && probe.expected().iter().any(is_enum) {
+            return Vec::from_iter((0..MAX_POSITIONS).map(|it| Value::leaf(Token::Unsigned(it))));
+        }
+        names
     }
 
     /// Whether the enum at `field` is a tag of the map around it. Any other enum may have content.
-    fn is_tag(&self, root: &Value, field: &[Step], map: Part<'_>) -> bool {
+    fn is_tag(&self, root: &Value, field: Part<'_>, map: Part<'_>) -> bool {
         let with_content = Value::Map(vec![(Value::text(UNKNOWN_NAME), Value::leaf(Token::Nil))]);
+        let trial = self.trial(&root.with(field.place, with_content));
         let is_first = root.get(map.place) == Some(&Value::Map(Vec::new()));
         is_first && map.probe.expected().into_iter().any(is_adjacently_tagged)
-            || self.refused_variants(root, field, with_content).is_empty()
+            || trial.hints_since(field.probe).contains(&Hint::WrongKind)
+    }
+
+    /// The name under which the enum at `place` writes one of its variants.
+    pub(super) fn written_name(
+        &self,
+        root: &Value,
+        place: &[Step],
+        probe: &Trial,
+        variant: &Value,
+    ) -> Option<String> {
+        let root = self.with_variant(root, Part::outermost(place, probe), variant)?;
+        Some(self.trial(&root).written?.get(place)?.variant()?.into())
     }
 
     /// The values of the part at `place` that grow from `seed`. `probe` is that of the place.
@@ -193,13 +239,13 @@ impl Search {
             wants_all: true,
             ..Findings::default()
         };
-        let (root, tag, outer) = (root.with(place, seed), None, None);
-        let part = Part {
-            place,
+        let (root, tag) = (root.with(place, seed), None);
+        self.complete(
+            Found { root, tag },
+            Part::outermost(place, probe),
             probe,
-            outer,
-        };
-        self.complete(Found { root, tag }, part, probe, &mut findings);
+            &mut findings,
+        );
         findings
     }
 
@@ -211,47 +257,35 @@ impl Search {
         if outers.filter(|it| it.probe.expected() == expected).count() >= 2 {
             return None;
         }
-        let grow = |seed| {
-            let mut findings = Findings::default();
-            let (root, tag) = (root.with(part.place, seed), None);
-            self.complete(Found { root, tag }, part, part.probe, &mut findings);
-            findings.values.pop().map(|it| it.root)
-        };
-        let with_content = |name| {
-            let content = Step::name(name).below(part.place);
-            let root = root.with(part.place, Value::Map(Vec::new()));
-            self.first_below(&root, &content, &self.probe(&root, &content), part)
-        };
-        let variants = self.variants(root, part.place);
-        let mut names = variants.iter().copied();
-        (names.clone().map(Value::text).chain(seeds()).find_map(grow))
-            .or_else(|| names.find_map(with_content))
+        let variants = self.variants(root, part.place, part.probe);
+        (variants
+            .iter()
+            .find_map(|it| self.with_variant(root, part, it)))
+        .or_else(|| seeds().find_map(|seed| self.grow(root, part, seed)))
     }
 
-    fn first_below(
-        &self,
-        root: &Value,
-        place: &[Step],
-        probe: &Trial,
-        outer: Part<'_>,
-    ) -> Option<Value> {
-        let outer = Some(&outer);
-        self.first(
-            root,
-            Part {
-                place,
-                probe,
-                outer,
-            },
-        )
+    /// The root with the first value of the part that grows from `seed`.
+    fn grow(&self, root: &Value, part: Part<'_>, seed: Value) -> Option<Value> {
+        let mut findings = Findings::default();
+        let (root, tag) = (root.with(part.place, seed), None);
+        self.complete(Found { root, tag }, part, part.probe, &mut findings);
+        findings.values.pop().map(|it| it.root)
+    }
+
+    fn with_variant(&self, root: &Value, part: Part<'_>, variant: &Value) -> Option<Value> {
+        self.grow(root, part, variant.clone()).or_else(|| {
+            let root = root.with(part.place, Value::Map(Vec::new()));
+            let content = Step::Entry(vec![variant.clone()]).below(part.place);
+            self.first(&root, part.inner(&content, &self.probe(&root, &content)))
+        })
     }
 
     /// Adds the fields or elements that the part lacks. `before` is the trial with the poison in
     /// place of its newest piece.
     fn complete(&self, value: Found, part: Part<'_>, before: &Trial, findings: &mut Findings) {
         let trial = self.trial(&value.root);
-        // An outer part misses something only once this one is complete.
-        let mut is_complete = trial.written.is_some();
+        // The poison follows a complete key, and only then does an outer part miss something.
+        let mut is_complete = trial.written.is_some() || !trial.expected().is_empty();
         let mut hints = trial.hints_since(before);
         // Another variant of an `untagged` enum may accept a root by ignoring the piece.
         let refusals = hints.iter().filter(|it| **it == Hint::WrongKind).count();
@@ -275,7 +309,9 @@ impl Search {
             let piece = step.map(|it| it.below(part.place));
             let piece = piece.map(|it| (self.probe(&value.root, &it), it));
             match piece.filter(|(probe, _)| has_taken(probe, &trial)) {
-                Some((probe, piece)) => self.add(&value, part, (&hint, &piece, &probe), findings),
+                Some((probe, piece)) => {
+                    self.add(&value, part, part.inner(&piece, &probe), &hint, findings)
+                }
                 None => is_complete = true,
             }
             if findings.is_done() {
@@ -292,31 +328,65 @@ impl Search {
         &self,
         value: &Found,
         part: Part<'_>,
-        (hint, piece, probe): (&Hint, &[Step], &Trial),
+        piece: Part<'_>,
+        hint: &Hint,
         findings: &mut Findings,
     ) {
-        let variants = self.variants(&value.root, piece);
+        let variants = self.variants(&value.root, piece.place, piece.probe);
         if let Hint::MissingField(tag) = hint
             && !variants.is_empty()
             && self.is_tag(&value.root, piece, part)
         {
             for variant in variants {
-                let root = value.root.with(piece, Value::text(variant));
-                let tag = value.tag.or(Some((tag, variant)));
-                findings.tagged.push(Found { root, tag });
-                let tagged = findings.tagged.last().expect("it was pushed").clone();
-                self.complete(tagged, part, probe, findings);
+                let root = value.root.with(piece.place, variant);
+                let tag = value.tag.or(Some(tag));
+                let tagged = Found { root, tag };
+                findings.tagged.push(tagged.clone());
+                self.complete(tagged, part, piece.probe, findings);
                 if findings.is_done() {
                     return;
                 }
             }
-        } else if probe.expected().is_empty() {
+        } else if piece.probe.expected().is_empty() {
             // The piece takes any value, and the poison would spoil later probes.
-            let root = value.root.with(piece, Value::leaf(Token::Nil));
+            let root = value.root.with(piece.place, Value::leaf(Token::Nil));
             self.complete(Found { root, ..*value }, part, &Trial::default(), findings);
-        } else if let Some(root) = self.first_below(&value.root, piece, probe, part) {
-            self.complete(Found { root, ..*value }, part, probe, findings);
+        } else {
+            for root in self.choices(&value.root, part, piece, findings.wants_all) {
+                self.complete(Found { root, ..*value }, part, piece.probe, findings);
+            }
         }
+    }
+
+    /// Roots with a value for the piece. Variants of an `untagged` enum may have fields of one name
+    /// and different types, and then each value that leads to other fields counts.
+    fn choices(
+        &self,
+        root: &Value,
+        part: Part<'_>,
+        piece: Part<'_>,
+        wants_all: bool,
+    ) -> Vec<Value> {
+        let mut roots = Vec::from_iter(self.first(root, piece));
+        if wants_all && piece.probe.expected().len() > 1 {
+            roots.extend(seeds().filter_map(|seed| self.grow(root, piece, seed)));
+            let mut outcomes = Vec::new();
+            roots.retain(|root| {
+                let Trial { written, mut hints } = self.trial(root);
+                hints.retain(|it| *it != Hint::WrongKind);
+                let other_fields = written.map(|it| {
+                    it.with(piece.place, Value::poison())
+                        .get(part.place)
+                        .cloned()
+                });
+                let outcome = (hints, other_fields);
+                !outcomes.contains(&outcome) && {
+                    outcomes.push(outcome);
+                    true
+                }
+            });
+        }
+        roots
     }
 }
 

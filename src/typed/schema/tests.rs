@@ -37,7 +37,7 @@ enum Everywhere<T> {
     Deep {
         before: Meta,
         #[serde(alias = "a_map")]
-        map: HashMap<u32, (Meta, Vec<Option<T>>)>,
+        map: HashMap<(String, Level), (Meta, Vec<Option<T>>)>,
         after: Meta,
     },
 }
@@ -48,6 +48,11 @@ enum Meta {
     Owner { name: String },
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+enum Level {
+    Low,
+}
+
 /// The type inside the buffer of a tagged enum.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "kind")]
@@ -55,7 +60,7 @@ enum Buffered<T> {
     Other,
     Deep {
         id: u8,
-        map: BTreeMap<String, (u8, Vec<T>)>,
+        map: BTreeMap<Level, (u8, Vec<T>)>,
     },
 }
 
@@ -95,6 +100,10 @@ changes! {
         { struct A { id: u32 } struct Old { name: String, #[serde(flatten)] rest: A }
           struct B { id: u32, #[serde(default)] cores: u8 } struct New { name: String, #[serde(flatten)] rest: B } }
         "needs a version", "cores`: the field is new";
+    the_second_variant_with_flatten_gets_a_field:
+        { struct A { id: u8 } enum Old { One { #[serde(flatten)] a: A }, Two { #[serde(flatten)] a: A } }
+          enum New { One { #[serde(flatten)] a: A }, Two { #[serde(flatten)] a: A, cores: Option<u8> } } }
+        "needs a version", "Two.cores`: the field is new";
     a_field_beside_a_flattened_map_is_renamed:
         { struct Old { user: Option<String>, #[serde(flatten)] rest: HashMap<String, u8> }
           struct New { owner: Option<String>, #[serde(flatten)] rest: HashMap<String, u8> } }
@@ -125,6 +134,21 @@ changes! {
         { #[serde(tag = "t", content = "c")] enum Old { Stop, Wait(u8), Run { user: Option<String> } }
           #[serde(tag = "t", content = "c")] enum New { Stop, Wait(u8), Run { owner: Option<String> } } }
         "refused", "Run.c.user`: the field is gone";
+    a_variant_of_a_tagged_enum_is_renamed_with_an_alias:
+        { #[serde(tag = "t")] enum Old { Run { id: u8 } } #[serde(tag = "t")] enum New { #[serde(alias = "Run")] Go { id: u8 } } }
+        "refused", "Run`: the variant is gone";
+    a_tagged_enum_with_a_fallback_gets_a_variant:
+        { enum A { Low, High, #[serde(other)] Other } #[serde(tag = "t")] enum Old { Start { level: A }, Done { code: u8 }, #[serde(other)] Other }
+          #[serde(tag = "t")] enum New { Start { level: A }, Pause { ms: u8 }, Done { code: u8 }, #[serde(other)] Other } }
+        "needs a version", "Pause`: the variant is new";
+    a_hidden_enum_with_a_fallback_gets_a_variant:
+        { enum A { Low, High(u8), #[serde(other)] Other } #[serde(tag = "t")] enum Old { Run { level: A } }
+          enum B { Low, Top, High(u8), #[serde(other)] Other } #[serde(tag = "t")] enum New { Run { level: B } } }
+        "needs a version", "level.Top`: the variant is new";
+    an_untagged_enum_gets_a_variant_whose_field_has_another_type:
+        { #[serde(untagged)] enum Old { Name { id: String, user: String } }
+          #[serde(untagged)] enum New { Name { id: String, user: String }, Number { id: u64, shard: u8 } } }
+        "needs a version", "id`: it has other values";
     an_untagged_enum_gets_a_variant:
         { #[serde(untagged)] enum Old { Id(u32), Pair(u8, u8) } #[serde(untagged)] enum New { Id(u32), Pair(u8, u8), Name(String) } }
         "needs a version", "it has other values";
@@ -151,8 +175,9 @@ changes! {
         "same", "";
 }
 
+/// The snapshots of a rollout would have the new name, which the earlier release drops.
 #[test]
-fn a_field_of_a_command_may_get_an_alias_with_a_version() {
+fn a_hidden_field_of_the_state_gets_no_alias() {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "t")]
     enum Old {
@@ -167,7 +192,13 @@ fn a_field_of_a_command_may_get_an_alias_with_a_version() {
         },
     }
     let change = Schema::of::<New>().change_from(&Schema::of::<Old>(), Rules::Input);
-    assert!(matches!(change, Ok(Change::Addition(_))));
+    assert!(change.is_err_and(|it| it.to_string().contains("#[serde(rename)]")));
+}
+
+#[test]
+fn an_opaque_type_has_one_outline_wherever_it_occurs() {
+    let schema = Schema::of::<(Vec<Meta>, BTreeMap<u8, Meta>, Meta)>();
+    assert_eq!(schema.nodes.iter().filter(|it| it.hides_names()).count(), 1);
 }
 
 /// The largest ordinary use must not exhaust the search.

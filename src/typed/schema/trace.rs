@@ -49,7 +49,7 @@ enum Question<'a> {
 }
 
 enum Answer {
-    /// The shape, and the name of the type's visitor if the type may contain itself.
+    /// The shape, and a name by which the type is known again.
     Shape(Shape, Option<Name>),
     /// Equal for a name and its aliases.
     Identity(u64),
@@ -92,7 +92,7 @@ struct Tracer {
     deserialize: fn(Probe<'_>),
     path: Vec<Step>,
     nodes: Vec<Node>,
-    /// The types that were met, by the name of their visitor and by their members.
+    /// The types that were met, by their name or that of their visitor, and by their members.
     known: HashMap<(Name, Names), Id>,
 }
 
@@ -104,6 +104,7 @@ impl Tracer {
             question,
             answer: &mut answer,
             may_recur: true,
+            part: None,
         };
         // A sample may make a type panic.
         _ = catch_unwind(AssertUnwindSafe(|| (self.deserialize)(probe)));
@@ -127,13 +128,19 @@ impl Tracer {
 
     /// Returns the node of the part at the end of the path.
     fn trace(&mut self) -> Id {
-        let (shape, visitor) = self.shape();
+        let (mut shape, mut visitor) = self.shape();
+        if matches!(shape, Shape::Identifier)
+            || matches!(shape, Shape::Map)
+                && matches!(self.at(Step::Element(0), Self::shape).0, Shape::Identifier)
+        {
+            shape = Shape::Leaf(Node::Opaque);
+            // The visitors of all variants with `flatten` have one name.
+            visitor.take_if(|it| it.contains("visit_enum"));
+        }
         let names = match &shape {
+            // Each opaque type gets an outline, and so a node, of its own.
+            Shape::Leaf(Node::Opaque) => &[],
             Shape::Leaf(leaf) => return self.leaf(leaf),
-            Shape::Identifier => return self.leaf(&Node::Opaque),
-            Shape::Map if matches!(self.at(Step::Element(0), Self::shape).0, Shape::Identifier) => {
-                return self.leaf(&Node::Opaque);
-            }
             Shape::Tuple(len) if *len > MAX_TUPLE => return self.leaf(&Node::Any),
             Shape::Struct(names) | Shape::Enum(names) => *names,
             _ => &[],
@@ -156,16 +163,15 @@ impl Tracer {
             Shape::Tuple(len) => Node::Tuple((0..len).map(element).collect()),
             Shape::Struct(names) => Node::Struct(self.fields(names)),
             Shape::Enum(names) => Node::Enum(self.members(names, &[])),
-            Shape::Leaf(_) | Shape::Identifier => unreachable!("a leaf has returned above"),
+            Shape::Leaf(_) | Shape::Identifier => Node::Opaque,
         };
         id
     }
 
-    /// Equal leaves share a node, but each opaque one gets an outline of its own.
     fn leaf(&mut self, leaf: &Node) -> Id {
         self.nodes
             .iter()
-            .position(|it| it == leaf && *it != Node::Opaque)
+            .position(|it| it == leaf)
             .unwrap_or_else(|| {
                 self.nodes.push(leaf.clone());
                 self.nodes.len() - 1
@@ -214,6 +220,8 @@ struct Probe<'a> {
     answer: &'a mut Option<Answer>,
     /// False for the content of a variant: the visitors of all variants have one name.
     may_recur: bool,
+    /// The name of the type that has got the probe.
+    part: Option<Name>,
 }
 
 /// Ends a probe.
@@ -227,7 +235,11 @@ impl<'a> Probe<'a> {
         let (step, path) = match (self.path, self.question) {
             ([step, path @ ..], _) => (Some(*step), path),
             ([], Question::Shape) => {
-                let visitor = self.may_recur.then(type_name::<V>);
+                let visitor = match shape {
+                    // The wrappers that serde derives, as for `with`, all have one name.
+                    Shape::Leaf(_) => self.part.filter(|it| !it.contains("__")),
+                    _ => self.may_recur.then(type_name::<V>),
+                };
                 *self.answer = Some(Answer::Shape(shape, visitor));
                 return end();
             }
@@ -240,6 +252,11 @@ impl<'a> Probe<'a> {
         };
         let probe = Some(probe);
         Ok(Inside { step, probe })
+    }
+
+    fn lead<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value> {
+        let part = Some(type_name::<S::Value>());
+        seed.deserialize(Probe { part, ..self })
     }
 
     fn leaf<T>(self, node: Node) -> Result<T> {
@@ -377,6 +394,11 @@ impl<'a> Inside<'a> {
         self.probe.take().map_or_else(end, Ok)
     }
 
+    /// Lets the type of a part go on.
+    fn lead<'de, S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
+        self.go_on()?.lead(seed)
+    }
+
     /// Gives the visitor the name of the step, or asks for the identity of a name.
     fn name<'de, S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
         if let Some(Step::Member(name)) = self.step {
@@ -404,7 +426,7 @@ impl<'de> de::SeqAccess<'de> for Inside<'_> {
             *before -= 1;
             return seed.deserialize(Sample::new()).map(Some);
         }
-        seed.deserialize(self.go_on()?).map(Some)
+        self.lead(seed).map(Some)
     }
 }
 
@@ -414,14 +436,14 @@ impl<'de> de::MapAccess<'de> for Inside<'_> {
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         match self.step {
             _ if self.probe.is_none() => end(),
-            Some(Step::Element(0)) => seed.deserialize(self.go_on()?).map(Some),
+            Some(Step::Element(0)) => self.lead(seed).map(Some),
             Some(Step::Element(_)) => seed.deserialize(Sample::new()).map(Some),
             _ => self.name(seed).map(Some),
         }
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
-        seed.deserialize(self.go_on()?)
+        self.lead(seed)
     }
 
     /// Most maps ask for whole entries, so their values need no sample of a key.
@@ -455,7 +477,7 @@ impl<'de> de::VariantAccess<'de> for Probe<'_> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value> {
-        seed.deserialize(self)
+        self.lead(seed)
     }
 
     fn tuple_variant<V: Visitor<'de>>(mut self, len: usize, visitor: V) -> Result<V::Value> {

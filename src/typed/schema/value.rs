@@ -16,6 +16,8 @@ pub(super) enum Step {
     Element(usize),
     /// The entry with one of these keys: a type may write another alias than it has got.
     Entry(Vec<Value>),
+    /// The key of the first entry.
+    Key,
 }
 
 impl Step {
@@ -54,6 +56,14 @@ impl Value {
                 str::from_utf8(text).ok()
             }
             _ => None,
+        }
+    }
+
+    /// The name of the variant that this value is.
+    pub(super) fn variant(&self) -> Option<&str> {
+        match self {
+            Self::Map(entries) => entries.first()?.0.as_text(),
+            _ => self.as_text(),
         }
     }
 
@@ -102,6 +112,7 @@ impl Value {
                     let entry = entries.iter().find(|(key, _)| keys.contains(key));
                     entry.map(|(_, value)| value)
                 }
+                (Self::Map(entries), Step::Key) => entries.first().map(|(key, _)| key),
                 _ => None,
             })
     }
@@ -115,9 +126,9 @@ impl Value {
 
     fn enter(&mut self, step: &Step) -> &mut Self {
         match (&*self, step) {
-            (Self::Sequence(_), Step::Element(_)) | (Self::Map(_), Step::Entry(_)) => {}
+            (Self::Sequence(_), Step::Element(_)) | (Self::Map(_), Step::Entry(_) | Step::Key) => {}
             (_, Step::Element(_)) => *self = Self::Sequence(Vec::new()),
-            (_, Step::Entry(_)) => *self = Self::Map(Vec::new()),
+            (_, Step::Entry(_) | Step::Key) => *self = Self::Map(Vec::new()),
         }
         match (self, step) {
             (Self::Sequence(elements), Step::Element(index)) => {
@@ -131,6 +142,10 @@ impl Value {
                     entries.len() - 1
                 });
                 &mut entries[at].1
+            }
+            (Self::Map(entries), Step::Key) => {
+                entries.resize_with(1, || (Self::poison(), Self::poison()));
+                &mut entries[0].0
             }
             _ => unreachable!("the value has got the kind of the step"),
         }
