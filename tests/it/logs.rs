@@ -89,13 +89,14 @@ fn log_lines() -> Vec<LogLine> {
 }
 
 /// Code that runs for any node of the process.
-const WITHOUT_NODE: [&str; 7] = [
+const WITHOUT_NODE: [&str; 8] = [
     "net/src/local.rs",
     "net/src/event_loop.rs",
     "net/src/waker.rs",
     "src/util/panic.rs",
     "src/session/table.rs",
     "src/typed/machine.rs",
+    "src/typed/schema/outline.rs",
     "storage/src/warnings.rs", // The path of the file tells the node and the group.
 ];
 

@@ -77,20 +77,17 @@ impl TryFrom<String> for Picky {
     }
 }
 
-/// One test for each row: the types `Old` and `New`, and the beginning and the end of the outcome.
+/// One test for each row: the types `Old` and `New`, the beginning and the end of the outcome, and
+/// other types to put them into. Each of those takes about a second to compile.
 macro_rules! changes {
-    ($($name:ident: { $($types:item)* } $outcome:literal, $end:literal;)*) => {$(
+    ($($name:ident: { $($types:item)* } $outcome:literal, $end:literal $(, $place:ident)*;)*) => {$(
         #[test]
         fn $name() {
             $(#[derive(Serialize, Deserialize)] $types)*
-            for found in [
-                change::<Old, New>(),
-                change::<Everywhere<Old>, Everywhere<New>>(),
-                change::<Buffered<Old>, Buffered<New>>(),
-            ] {
-                assert!(found.starts_with($outcome) && found.contains($end), "{found}");
-            }
-            assert_eq!(change::<Everywhere<New>, Everywhere<New>>(), "same");
+            let check = |found: String| assert!(found.starts_with($outcome) && found.contains($end), "{found}");
+            check(change::<Old, New>());
+            $(check(change::<$place<Old>, $place<New>>());)*
+            assert_eq!(change::<New, New>(), "same");
         }
     )*};
 }
@@ -99,7 +96,7 @@ changes! {
     a_flattened_struct_gets_a_field:
         { struct A { id: u32 } struct Old { name: String, #[serde(flatten)] rest: A }
           struct B { id: u32, #[serde(default)] cores: u8 } struct New { name: String, #[serde(flatten)] rest: B } }
-        "needs a version", "cores`: the field is new";
+        "needs a version", "cores`: the field is new", Everywhere, Buffered;
     the_second_variant_with_flatten_gets_a_field:
         { struct A { id: u8 } enum Old { One { #[serde(flatten)] a: A }, Two { #[serde(flatten)] a: A } }
           enum New { One { #[serde(flatten)] a: A }, Two { #[serde(flatten)] a: A, cores: Option<u8> } } }
@@ -119,7 +116,7 @@ changes! {
     a_tagged_enum_renames_a_skipped_field:
         { #[serde(tag = "t")] enum Old { Run { #[serde(skip_serializing_if = "Option::is_none")] user: Option<String> } }
           #[serde(tag = "t")] enum New { Run { #[serde(skip_serializing_if = "Option::is_none")] owner: Option<String> } } }
-        "refused", "Run.user`: the field is gone";
+        "refused", "Run.user`: the field is gone", Everywhere;
     an_enum_in_a_tagged_enum_gets_a_variant:
         { enum A { Low, High(u8) } #[serde(tag = "t")] enum Old { Run { level: Option<A> } }
           enum B { Low, High(u8), Top } #[serde(tag = "t")] enum New { Run { level: Option<B> } } }
@@ -133,7 +130,7 @@ changes! {
     an_adjacently_tagged_enum_renames_a_field:
         { #[serde(tag = "t", content = "c")] enum Old { Stop, Wait(u8), Run { user: Option<String> } }
           #[serde(tag = "t", content = "c")] enum New { Stop, Wait(u8), Run { owner: Option<String> } } }
-        "refused", "Run.c.user`: the field is gone";
+        "refused", "Run.c.user`: the field is gone", Buffered;
     a_variant_of_a_tagged_enum_is_renamed_with_an_alias:
         { #[serde(tag = "t")] enum Old { Run { id: u8 } } #[serde(tag = "t")] enum New { #[serde(alias = "Run")] Go { id: u8 } } }
         "refused", "Run`: the variant is gone";
@@ -158,7 +155,7 @@ changes! {
     a_later_variant_of_an_untagged_enum_renames_a_field:
         { #[serde(untagged)] enum Old { A { a: u8, x: u8 }, B { b: serde_json::Value, x: u8, user: Option<u8> } }
           #[serde(untagged)] enum New { A { a: u8, x: u8 }, B { b: serde_json::Value, x: u8, owner: Option<u8> } } }
-        "refused", "user`: the field is gone";
+        "refused", "user`: the field is gone", Buffered;
     a_recursive_tagged_enum_gets_a_field:
         { #[serde(tag = "t")] enum Old { Add { l: Box<Old>, r: Box<Old> }, Mul { l: Box<Old>, r: Box<Old> }, One }
           #[serde(tag = "t")] enum New { Add { l: Box<New>, r: Box<New> }, Mul { l: Box<New>, r: Box<New>, exact: Option<bool> }, One } }

@@ -279,7 +279,7 @@ changes! {
         Old(1, 2) => New(1, 2, 0), None, 1, Refused("it was a tuple of 2, and is a tuple of 3 now");
     a_field_of_a_tagged_enum_is_renamed:
         { #[serde(tag = "kind")] enum New { Run { owner: Option<String> } } }
-        Tagged::Run { user: ada() } => New::Run { owner: ada() }, None, 1, Refused("`Run.user`: the field is gone");
+        Tagged::Run { user: ada() } => New::Run { owner: ada() }, None, 1, Refused("`items.Run.user`: the field is gone");
     a_field_that_no_outline_shows_is_renamed:
         { struct Old { #[serde(flatten)] job: Job, #[serde(skip_serializing_if = "Option::is_none")] team: Option<String> }
           struct New { #[serde(flatten)] job: Job, #[serde(skip_serializing_if = "Option::is_none")] group: Option<String> } }
@@ -305,7 +305,7 @@ changes! {
     a_struct_in_a_tagged_enum_is_renamed_and_has_a_default:
         { #[derive(Default)] struct Limits { cores: u8 } #[serde(tag = "kind")] enum Old { Run { limits: Limits } }
           #[serde(tag = "kind")] enum New { Run { #[serde(default)] quota: Limits } } }
-        Old::Run { limits: Limits { cores: 4 } } => New::Run { quota: Limits { cores: 4 } }, None, 1, Refused("`Run.limits`: the field is gone");
+        Old::Run { limits: Limits { cores: 4 } } => New::Run { quota: Limits { cores: 4 } }, None, 1, Refused("`items.Run.limits`: the field is gone");
     a_list_becomes_a_set:
         { struct Old { tags: Vec<u8> } struct New { tags: BTreeSet<u8> } }
         Old { tags: vec![1, 1] } => New { tags: [1].into() }, None, 1, Refused("it was a sequence, and is a set now");
