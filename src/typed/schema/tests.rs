@@ -30,6 +30,8 @@ where
     }
 }
 
+type Pair<T> = (Meta, Vec<Option<T>>);
+
 /// The type in each kind of place, beside required parts that are opaque too.
 #[derive(Serialize, Deserialize)]
 enum Everywhere<T> {
@@ -37,7 +39,7 @@ enum Everywhere<T> {
     Deep {
         before: Meta,
         #[serde(alias = "a_map")]
-        map: HashMap<(String, Level), (Meta, Vec<Option<T>>)>,
+        map: HashMap<(String, Level), Pair<T>>,
         after: Meta,
     },
 }
