@@ -341,7 +341,13 @@ fn only_an_open_loop_sleeps_without_timer_slack() {
 #[cfg(target_os = "linux")]
 fn the_tables_of_the_comparisons_keep_their_rules() {
     let output = Command::new("python3")
-        .args(["-B", "-m", "unittest", "harness.test_page"])
+        .args([
+            "-B",
+            "-m",
+            "unittest",
+            "harness.test_page",
+            "harness.slices.test_ratios",
+        ])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../benches/peers"))
         .output();
     let Ok(output) = output else {

@@ -150,15 +150,20 @@ class ModelDisks(contextlib.AbstractContextManager["ModelDisks"]):
                 loop_numbers = server.stdout.readline().decode().split()
                 if len(loop_numbers) != DISK_COUNT:
                     raise OSError("their server did not start")
-                _check_call(_LIBC.unshare(CLONE_NEWNS), "unshare")
-                _mount("none", "/", "none", flags=MS_REC | MS_SLAVE)
-                _mount("tmpfs", top, "tmpfs", "mode=755")
-                # This also detaches the mounts below it.
-                stack.callback(_LIBC.umount2, os.fsencode(top), MNT_DETACH)
+                mount_private_tmpfs(top, stack)
                 _mount("model_disks", f"{top}/fuse", "fuse", f"fd={fuse},rootmode=40000,user_id=0,group_id=0")
         for disk, loop_number in enumerate(loop_numbers):
             self.directories.append(f"{top}/disk-{disk}")
-            _mount_new_ext4(f"{top}/fuse/{disk}", f"loop{loop_number}", self.directories[-1])
+            mount_new_ext4(f"{top}/fuse/{disk}", f"loop{loop_number}", self.directories[-1])
+
+
+def mount_private_tmpfs(top: str, stack: contextlib.ExitStack) -> None:
+    """Moves the calling thread to a new mount namespace, and mounts a tmpfs there."""
+    _check_call(_LIBC.unshare(CLONE_NEWNS), "unshare")
+    _mount("none", "/", "none", flags=MS_REC | MS_SLAVE)
+    _mount("tmpfs", top, "tmpfs", "mode=755")
+    # This also detaches the mounts below it.
+    stack.callback(_LIBC.umount2, os.fsencode(top), MNT_DETACH)
 
 
 def _check_machine() -> None:
@@ -171,7 +176,7 @@ def _check_machine() -> None:
         raise Unsuitable(f"the model disks need {program}: install a C compiler and e2fsprogs")
 
 
-def _mount_new_ext4(backing_file: str, loop: str, directory: str) -> None:
+def mount_new_ext4(backing_file: str, loop: str, directory: str) -> None:
     path = f"/dev/{loop}"
     # The device stays open until it is mounted, because its last close detaches it.
     with open(backing_file, "r+b", buffering=0) as file, open(path, "r+b", buffering=0) as device:

@@ -6,6 +6,8 @@ import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.Timer;
 import java.util.TimerTask;
 import org.agrona.IoUtil;
@@ -14,12 +16,13 @@ import org.agrona.IoUtil;
  * Puts a new Aeron Cluster in this process under load, and prints one JSON object. {@link Options} lists the arguments.
  *
  * <p>Without arguments, it does so for each line of its standard input, which has the arguments with tabs between them.
- * The compiled code then serves all measurements, and nothing runs between them.
+ * The compiled code then serves all measurements, and nothing but the kept clusters runs between them.
  */
 public final class AeronLoad {
     /** More than the logs grow by between two checks. */
     private static final long MIN_FREE_BYTES = 1L << 30;
     private static final long CHECK_INTERVAL_MS = 250;
+    private static final Map<String, Cluster> KEPT = new HashMap<>();
 
     public static void main(String[] args) throws Exception {
         // Aeron's buffers between threads belong in memory. Only the archive is on the disk.
@@ -42,20 +45,42 @@ public final class AeronLoad {
     }
 
     private static void measure(Options options, File memory) throws Exception {
-        File buffers = new File(memory, "cluster");
-        Members members = new Members(options, buffers);
-        Client client = new Client(options, members);
+        if (!options.text("close").isEmpty()) {
+            KEPT.remove(options.text("close")).close();
+            System.out.println("{}");
+            return;
+        }
+        String name = options.text("keep");
+        Cluster cluster = KEPT.containsKey(name) ? KEPT.get(name) : Cluster.start(options, new File(memory, "cluster-" + name));
         Timer watch = watchFreeSpace(new File(options.data(), "node-0"));
-        // The garbage of the start is not collected during the measurement.
-        System.gc();
-        members.beginLoad();
-        String report = client.measure();
+        cluster.members.beginLoad();
+        String report = cluster.client.measure(options);
+        cluster.client.finish();
         watch.cancel();
-        members.endLoad();
-        client.close();
-        members.close();
-        IoUtil.delete(buffers, false);
+        cluster.members.endLoad();
+        if (name.isEmpty()) {
+            cluster.close();
+        } else {
+            KEPT.put(name, cluster);
+        }
         System.out.println(report);
+    }
+
+    private record Cluster(Members members, Client client, File buffers) {
+        static Cluster start(Options options, File buffers) throws Exception {
+            Members members = new Members(options, buffers);
+            Client client = new Client(options, members);
+            // The garbage of the start is not collected during the measurement.
+            System.gc();
+            return new Cluster(members, client, buffers);
+        }
+
+        void close() throws InterruptedException {
+            members.beginClose();
+            client.close();
+            members.close();
+            IoUtil.delete(buffers, false);
+        }
     }
 
     /** Exits before the disk is full, because the logs are never shortened. */

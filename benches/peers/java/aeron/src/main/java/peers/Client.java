@@ -34,13 +34,12 @@ final class Client {
      */
     private static final long SHORTEST_SLEEP_NS = TimeUnit.MICROSECONDS.toNanos(100);
 
-    private final Options options;
     private final Members members;
     private final Aeron aeron;
     private final AeronCluster cluster;
     private final IdleStrategy idle;
     private final UnsafeBuffer command;
-    private final int inflight;
+    private int inflight;
     private final Histogram latency = new Histogram(1, 600_000_000_000L, 3);
     /** Start times, as a ring: a session is answered in order. */
     private final long[] startedAt;
@@ -53,11 +52,9 @@ final class Client {
     private boolean misordered;
 
     Client(Options options, Members members) {
-        this.options = options;
         this.members = members;
         idle = options.newIdleStrategy();
-        inflight = options.number("inflight");
-        startedAt = new long[Integer.highestOneBit(2 * inflight - 1)];
+        startedAt = new long[Integer.highestOneBit(2 * options.number("inflight") - 1)];
         mask = startedAt.length - 1;
         command = new UnsafeBuffer(ByteBuffer.allocateDirect(options.number("payload")));
         command.setMemory(0, command.capacity(), (byte) 0x5a);
@@ -76,7 +73,8 @@ final class Client {
     }
 
     /** Warms up, measures, and returns the report. */
-    String measure() throws IOException {
+    String measure(Options options) throws IOException {
+        inflight = Math.min(options.number("inflight"), startedAt.length);
         int rate = options.number("rate");
         Ticks ticks = Ticks.read();
         // The window has its own schedule, so it inherits no overdue commands from the warm-up.
@@ -111,6 +109,17 @@ final class Client {
                 compileMs() - compileMs,
                 Ticks.read().stolenShareSince(ticks),
                 AeronVersion.VERSION);
+    }
+
+    /** Waits for the commands in flight. */
+    void finish() {
+        long deadline = System.nanoTime() + TIMEOUT_NS;
+        while (answered < sent) {
+            if (System.nanoTime() > deadline) {
+                throw new IllegalStateException((sent - answered) + " commands have no answer after 30 s");
+            }
+            poll(0);
+        }
     }
 
     void close() {
@@ -148,13 +157,7 @@ final class Client {
             poll(work);
         }
         unsent = count - (sent - first);
-        long deadline = System.nanoTime() + TIMEOUT_NS;
-        while (answered < sent) {
-            if (System.nanoTime() > deadline) {
-                throw new IllegalStateException((sent - answered) + " commands have no answer after 30 s");
-            }
-            poll(0);
-        }
+        finish();
     }
 
     private int fill(long now) {

@@ -93,6 +93,7 @@ final class Members {
 
     /** With {@code --threads inline}, leaves the agents to the caller of {@link #invoke}. */
     void beginLoad() throws InterruptedException {
+        options.isAtRest = false;
         if (inline) {
             moduleAgents.stop();
             driverAgents.stop();
@@ -105,12 +106,17 @@ final class Members {
     }
 
     void endLoad() {
-        // Each member complains when another one closes.
-        closing = true;
+        options.isAtRest = true;
         if (inline) {
             driverAgents.start();
             moduleAgents.start();
         }
+    }
+
+    void beginClose() {
+        // Each member complains when another one closes.
+        closing = true;
+        options.isAtRest = false;
     }
 
     void close() throws InterruptedException {
@@ -177,7 +183,7 @@ final class Members {
                 .clusterDir(dataDirectory(id, "cluster"))
                 .clusteredService(counter)
                 .logFragmentLimit(options.number("fragments"))
-                .idleStrategySupplier(() -> sleeps ? new SleepingIdleStrategy(1_000_000) : options.newIdleStrategy())
+                .idleStrategySupplier(() -> sleeps ? new Resting(options, new SleepingIdleStrategy(1_000_000)) : options.newIdleStrategy())
                 .errorHandler(this::onError)));
     }
 

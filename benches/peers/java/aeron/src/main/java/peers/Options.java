@@ -22,6 +22,8 @@ import org.agrona.concurrent.YieldingIdleStrategy;
  *                   packed: one thread for all three media drivers, and one for all three consensus modules
  *                   inline: the load's thread runs those six, and the services of followers poll once a millisecond
  * --client ipc      ipc: through the leader's media driver; udp: through a fourth one, which runs like the others
+ * --keep NAME       the cluster stays, at rest, and serves the next line with this name, of which only the load counts
+ * --close NAME      ends that cluster, and measures nothing
  * --mtu 65504, --window 2097152, --fragments 1024
  *                   Aeron's defaults are 1408, 131072 and 50. Only the log's channel gets an MTU over 8192
  * </pre>
@@ -31,7 +33,10 @@ final class Options {
             Map.entry("data", ""), Map.entry("inflight", "1"), Map.entry("payload", "16"),
             Map.entry("seconds", "5"), Map.entry("warm", "20"), Map.entry("rate", "0"), Map.entry("client", "ipc"),
             Map.entry("sync", "1"), Map.entry("idle", "yield"), Map.entry("threads", "packed"),
-            Map.entry("mtu", "65504"), Map.entry("window", "2097152"), Map.entry("fragments", "1024")));
+            Map.entry("mtu", "65504"), Map.entry("window", "2097152"), Map.entry("fragments", "1024"),
+            Map.entry("keep", ""), Map.entry("close", "")));
+    /** The agents of a kept cluster mostly sleep between its measurements. */
+    volatile boolean isAtRest;
 
     Options(String[] args) {
         for (int i = 0; i < args.length; i += 2) {
@@ -53,6 +58,10 @@ final class Options {
         return values.get("data");
     }
 
+    String text(String name) {
+        return values.get(name);
+    }
+
     int number(String name) {
         return Integer.parseInt(values.get(name));
     }
@@ -71,13 +80,13 @@ final class Options {
     }
 
     IdleStrategy newIdleStrategy() {
-        return switch (choice("idle", "yield", "backoff", "park", "sleep", "spin")) {
+        return new Resting(this, switch (choice("idle", "yield", "backoff", "park", "sleep", "spin")) {
             case "yield" -> new YieldingIdleStrategy();
             case "backoff" -> new BackoffIdleStrategy();
             case "park" -> new SleepingIdleStrategy(1);
             case "sleep" -> new SleepingIdleStrategy(250_000);
             default -> new BusySpinIdleStrategy();
-        };
+        });
     }
 
     private String choice(String name, String... allowed) {
