@@ -6,14 +6,14 @@
 //!
 //! - Its owner reports only the steps of requests that are usually quick (`turnaround.rs`).
 //! - After the last step, it polls only if further requests have lately followed at once.
-//! - No thread polls while the process is short of CPU time (`contention.rs`).
+//! - No thread polls while a CPU quota throttles the process (`quota.rs`).
 
 use std::ffi::OsStr;
 use std::time::Instant;
 use std::{hint, thread};
 
-use crate::contention;
-use crate::turnaround::{Credit, WINDOW};
+use crate::quota;
+use crate::turnaround::{Credit, LONE_WINDOW, WINDOW};
 
 /// The wait strategy: what a thread does while it has no work.
 ///
@@ -24,9 +24,9 @@ use crate::turnaround::{Credit, WINDOW};
 #[non_exhaustive]
 #[doc(alias = "wait_strategy")]
 pub enum IdleStrategy {
-    /// Polls while it expects a step of a command, for 500 µs at most, and sleeps otherwise. It
-    /// does not poll for a slow disk or a far link, or while the process is short of CPU time. With
-    /// the environment variable `RINGRAFT_IDLE=park` it is [`Park`](Self::Park).
+    /// Polls while it expects a step of a command, for 2 ms at most, and sleeps otherwise. It does
+    /// not poll for a slow disk or a far link, or while a CPU quota throttles the process. With the
+    /// environment variable `RINGRAFT_IDLE=park` it is [`Park`](Self::Park).
     #[default]
     Auto,
     /// Sleeps at once, until it is woken. That takes the least CPU time.
@@ -89,6 +89,9 @@ pub struct Idler {
     polls_until: Option<Instant>,
     /// The time of the last step, if it has left nothing in flight.
     ended_at: Option<Instant>,
+    /// The last step, and the time until which steps belong to a request that came alone.
+    stepped_at: Option<Instant>,
+    lone_until: Option<Instant>,
     /// Whether the next request has come within the window after such steps.
     successors: Credit<1>,
 }
@@ -96,10 +99,13 @@ pub struct Idler {
 impl Idler {
     /// The state of a thread that expects nothing yet.
     pub fn new(strategy: IdleStrategy) -> Self {
+        quota::prepare();
         Self {
             strategy,
             polls_until: None,
             ended_at: None,
+            stepped_at: None,
+            lone_until: None,
             successors: Credit::default(),
         }
     }
@@ -108,7 +114,9 @@ impl Idler {
     #[inline]
     pub fn expect(&mut self, next: Expect) {
         if self.strategy != IdleStrategy::Park {
-            self.expect_at(Instant::now(), next);
+            let now = Instant::now();
+            self.expect_at(now, next);
+            self.polls_until.take_if(|_| quota::is_throttled(now));
         }
     }
 
@@ -117,13 +125,25 @@ impl Idler {
             self.successors.record(now - ended_at <= WINDOW);
         }
         self.ended_at = (next == Expect::Request).then_some(now);
+        if self
+            .stepped_at
+            .replace(now)
+            .is_some_and(|last| now - last > WINDOW)
+        {
+            self.lone_until = Some(now + WINDOW);
+        }
+        let window = if Some(now) < self.lone_until {
+            LONE_WINDOW
+        } else {
+            WINDOW
+        };
         let polls = next == Expect::Step || self.successors.is_good();
-        self.polls_until = polls.then(|| now + WINDOW);
+        self.polls_until = polls.then(|| now + window);
     }
 
-    /// Whether the thread is going to poll for what it expects.
-    pub fn is_expecting(&self) -> bool {
-        self.polls_until.is_some() && !contention::is_paused(Instant::now())
+    /// The end of the thread's polling for what it expects; `None` if it is going to sleep.
+    pub fn polls_until(&self) -> Option<Instant> {
+        self.polls_until
     }
 
     /// To be called after a look that found no work. Returns true after a yield or a spin: the
@@ -147,11 +167,15 @@ impl Idler {
             return false;
         };
         let now = Instant::now();
-        let has_yielded = now < until && contention::try_yield(now);
-        if !has_yielded {
+        if now >= until {
             self.polls_until = None;
+            return false;
         }
-        has_yielded
+        thread::yield_now();
+        if now.elapsed() >= quota::STALL {
+            quota::note_stall();
+        }
+        true
     }
 
     /// Calls `look` until it finds something, while the thread stays awake and `deadline` has not
@@ -193,7 +217,7 @@ mod tests {
         let request = |gap_us| {
             now += Duration::from_micros(gap_us);
             idler.expect_at(now, Expect::Step);
-            assert_eq!(idler.polls_until, Some(now + WINDOW));
+            assert!(idler.polls_until.is_some());
             idler.expect_at(now, Expect::Request);
             idler.polls_until.is_some()
         };
@@ -240,6 +264,20 @@ mod tests {
         let polls = polls_after([[20; 20], [10_000; 20]].concat());
         assert!(!polls[2..21].contains(&false), "{polls:?}");
         assert!(!polls[28..].contains(&true), "{polls:?}");
+    }
+
+    #[test]
+    fn a_request_after_a_gap_gets_the_short_window() {
+        let (mut idler, mut now) = (Idler::new(IdleStrategy::Auto), Instant::now());
+        let windows = [0, 10_000, 900, 900, 900].map(|gap_us| {
+            now += Duration::from_micros(gap_us);
+            idler.expect_at(now, Expect::Step);
+            idler.polls_until.expect("it polls") - now
+        });
+        assert_eq!(
+            windows,
+            [WINDOW, LONE_WINDOW, LONE_WINDOW, LONE_WINDOW, WINDOW]
+        );
     }
 
     #[test]

@@ -3,12 +3,16 @@
 
 use std::time::Duration;
 
-const WINDOW_US: u64 = 500;
-/// The longest poll for one step, and the longest time of a quick request. Beside a longer wait, a
-/// wake-up costs only a few percent.
+const WINDOW_US: u64 = 2_000;
+/// The longest poll for one step, and the longest time of a quick request. It covers a commit on a
+/// cloud volume. Beside a longer wait, a wake-up costs only a few percent.
 pub(crate) const WINDOW: Duration = Duration::from_micros(WINDOW_US);
-/// While a request is this old, none is quick: a disk hangs, or the quorum is lost.
-const OVERDUE_US: u64 = 4 * WINDOW_US;
+const LONE_US: u64 = 500;
+/// The window for a request that follows no other within [`WINDOW`]. At a hundred requests a
+/// second, a longer poll would take a tenth of a core for each thread.
+pub(crate) const LONE_WINDOW: Duration = Duration::from_micros(LONE_US);
+/// While a request is this late, none is quick: a disk hangs, or the quorum is lost.
+const OVERDUE_US: u64 = 3 * WINDOW_US;
 /// The credit holds the gain of so many hits.
 const MAX_HITS: u8 = 8;
 
@@ -36,9 +40,10 @@ impl<const GAIN: u8> Credit<GAIN> {
 pub struct Turnaround {
     begun: u64,
     ended: u64,
-    /// The number of the request that is timed, or 0, and when it began.
+    /// The number of the request that is timed, or 0, and the last time at which it ends quickly.
     timed: u64,
-    timed_since_us: u64,
+    quick_until_us: u64,
+    last_step_us: u64,
     /// A quarter of quick requests suffices, because sleeping lengthens them all.
     credit: Credit<3>,
     is_overdue: bool,
@@ -57,19 +62,20 @@ impl Turnaround {
         }
         self.end_timed(now_us, ended);
         if self.timed == 0 && begun > self.begun {
-            (self.timed, self.timed_since_us) = (begun, now_us);
+            let is_lone = now_us > self.last_step_us + WINDOW_US;
+            self.timed = begun;
+            self.quick_until_us = now_us + if is_lone { LONE_US } else { WINDOW_US };
             self.end_timed(now_us, ended);
         }
-        (self.begun, self.ended) = (begun, ended);
-        self.is_overdue = self.timed != 0 && now_us > self.timed_since_us + OVERDUE_US;
+        (self.begun, self.ended, self.last_step_us) = (begun, ended, now_us);
+        self.is_overdue = self.timed != 0 && now_us > self.quick_until_us + OVERDUE_US;
         self.is_quick()
     }
 
     fn end_timed(&mut self, now_us: u64, ended: u64) {
         if (1..=ended).contains(&self.timed) {
             self.timed = 0;
-            self.credit
-                .record(now_us <= self.timed_since_us + WINDOW_US);
+            self.credit.record(now_us <= self.quick_until_us);
         }
     }
 
@@ -88,12 +94,12 @@ impl Turnaround {
 mod tests {
     use super::*;
 
-    /// Begins a request every 100 µs, which ends after its time. Returns the decision at each step.
+    /// Begins a request every 400 µs, which ends after its time. Returns the decision at each step.
     fn decisions(times_us: &[u64]) -> Vec<bool> {
         let (mut turnaround, mut ended) = (Turnaround::default(), 0);
-        let end_us = |request: usize| 100 * request as u64 + times_us[request];
+        let end_us = |request: usize| 400 * request as u64 + times_us[request];
         let step = |request: usize| {
-            let now_us = 100 * request as u64;
+            let now_us = 400 * request as u64;
             while ended < request && end_us(ended) <= now_us {
                 ended += 1;
             }
@@ -104,21 +110,35 @@ mod tests {
 
     #[test]
     fn slow_requests_are_not_polled_for_however_close_their_steps_are() {
-        assert!(!decisions(&[700; 500]).contains(&true));
+        assert!(!decisions(&[2800; 500]).contains(&true));
         assert!(!decisions(&[50_000; 2000]).contains(&true));
     }
 
     #[test]
     fn the_decision_follows_the_disk_in_both_directions() {
-        let decisions = decisions(&[[300; 300], [900; 300], [300; 300]].concat());
+        let decisions = decisions(&[[1200; 300], [3600; 300], [1200; 300]].concat());
         assert!(!decisions[10..400].contains(&false));
         assert!(!decisions[550..600].contains(&true));
         assert!(!decisions[630..].contains(&false));
     }
 
     #[test]
+    fn rare_requests_are_polled_for_only_on_a_fast_disk() {
+        let is_quick = |gap_us: u64, time_us| {
+            let mut turnaround = Turnaround::default();
+            for request in 1..20 {
+                turnaround.step(request * gap_us, request, request - 1);
+                turnaround.step(request * gap_us + time_us, request, request);
+            }
+            turnaround.is_quick()
+        };
+        assert!(is_quick(10_000, 400) && is_quick(1_000, 900));
+        assert!(!is_quick(10_000, 900));
+    }
+
+    #[test]
     fn nothing_is_quick_while_a_request_hangs() {
-        let decisions = decisions(&[[300; 100], [1_000_000; 100]].concat());
+        let decisions = decisions(&[[1200; 100], [1_000_000; 100]].concat());
         assert!(decisions[100] && !decisions[130..].contains(&true));
     }
 

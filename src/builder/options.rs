@@ -228,16 +228,16 @@ impl<T: HasGroup> Builder<T> {
         self
     }
 
-    /// Whether a leader under load pauses between its batches while its thread is stalled again and
-    /// again, as under a CPU quota. Fewer batches take less CPU time, which avoids the stalls. The
-    /// pause adds up to two flushes to a command's latency, and
-    /// [`Status::batch_pause`](crate::status::Status::batch_pause) shows it. Turn it off on cores
-    /// that the node has to itself, or if the median matters more than the 99th percentile.
+    /// Whether a leader under load pauses between its batches while the CPU quota of its control
+    /// group or virtual machine stalls it again and again. Fewer batches take less CPU time, which
+    /// avoids the stalls. The pause adds up to two flushes to a command's latency, and
+    /// [`Status::batch_pause`](crate::status::Status::batch_pause) shows it. Turn it off if the
+    /// median matters more than the 99th percentile.
     ///
     /// Default: `on` or `off` in the environment variable `RINGRAFT_BATCH_PAUSE`; without it, on.
     ///
-    /// The pause takes a few seconds of load to converge. It ends about 2 s after a neighbour's
-    /// burst, and within 10 s after a lasting quota.
+    /// The pause takes a few seconds of load to converge. It ends about 2 s after a burst of other
+    /// work, and within 10 s after a lasting quota.
     pub fn batch_pause(mut self, is_allowed: bool) -> Self {
         self.config.group.batch_pause = Some(is_allowed);
         self

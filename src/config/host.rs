@@ -26,8 +26,8 @@ const CONNECTION_TIMEOUTS: std::ops::RangeInclusive<Duration> =
 #[non_exhaustive]
 pub enum Threads {
     /// [`PerStage`](Threads::PerStage) from 8 cores on, [`SeparateApply`](Threads::SeparateApply)
-    /// below, unless [the environment variable `RINGRAFT_THREADS`](Threads::from_env) names a
-    /// layout.
+    /// below that or with [`IdleStrategy::Park`]. [The environment variable
+    /// `RINGRAFT_THREADS`](Threads::from_env) may name another layout.
     #[default]
     Auto,
     /// One thread for consensus, append and network, one for the state machine (apply), and one for

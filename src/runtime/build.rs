@@ -116,7 +116,7 @@ pub(crate) fn start_host(
     config: &HostConfig,
     surroundings: Surroundings,
 ) -> Result<HostThreads, StartError> {
-    let layout = Layout::of(&config.threads)?;
+    let layout = Layout::of(&config.threads, config.idle)?;
     let parts = open_host(listener, config, layout, surroundings)?;
     let host = HostThreads::start(parts, layout, config)?;
     let threads = match (layout, &config.threads) {

@@ -366,6 +366,12 @@ impl<A: Agent + HasNetwork> Common<A> for Connections {
         }
     }
 
+    fn poll_until(&mut self, until: Option<Instant>) {
+        if let Some(flushes) = &self.flushes {
+            flushes.poll_until(until);
+        }
+    }
+
     /// Waits for the sockets, and for everything that wakes this thread.
     fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         let waited = self.net.wait(Instant::now(), Some(timeout));

@@ -1,6 +1,6 @@
 //! The flushes of all logs, on a thread that does not sleep in the poll of the connections.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringbuf::Sleeper;
 use storage::Env;
@@ -45,6 +45,10 @@ impl<A: Agent> Common<A> for Flushes {
         self.env.submit();
     }
 
+    fn poll_until(&mut self, until: Option<Instant>) {
+        self.env.poll_until(until);
+    }
+
     fn wait(&mut self, timeout: Duration) -> Result<bool, Fault> {
         if !timeout.is_zero() {
             self.sleep(timeout);
@@ -56,7 +60,6 @@ impl<A: Agent> Common<A> for Flushes {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::time::Instant;
 
     use storage::{FlushBackend, FlushState, Log, Options, Proposer};
 

@@ -2,6 +2,8 @@
 
 use std::ffi::OsStr;
 
+use ringbuf::IdleStrategy;
+
 use crate::config::host::Threads;
 use crate::error::StartError;
 
@@ -17,13 +19,14 @@ pub(crate) enum Layout {
 }
 
 impl Layout {
-    pub(crate) fn of(threads: &Threads) -> Result<Self, StartError> {
+    pub(crate) fn of(threads: &Threads, idle: IdleStrategy) -> Result<Self, StartError> {
         match threads {
             Threads::Shared => Ok(Self::Shared),
             Threads::SeparateApply => Ok(Self::SeparateApply),
             Threads::PerStage { .. } => Ok(Self::PerStage),
             Threads::Auto => {
-                Self::of(&Threads::from_env()?.unwrap_or_else(Threads::for_this_machine))
+                let default = || Threads::for_cores(cores(), idle);
+                Self::of(&Threads::from_env()?.unwrap_or_else(default), idle)
             }
         }
     }
@@ -46,10 +49,13 @@ impl Threads {
         Self::from_name(&std::env::var_os("RINGRAFT_THREADS").unwrap_or_default())
     }
 
-    /// [`PerStage`](Threads::PerStage) if this process may use 8 cores or more, otherwise
-    /// [`SeparateApply`](Threads::SeparateApply).
+    /// [`PerStage`](Threads::PerStage) if this process may use 8 cores or more, and `RINGRAFT_IDLE`
+    /// lets its threads poll; otherwise [`SeparateApply`](Threads::SeparateApply).
     pub fn for_this_machine() -> Self {
-        Self::for_cores(cores())
+        Self::for_cores(
+            cores(),
+            IdleStrategy::Auto.or_from_env().unwrap_or_default(),
+        )
     }
 
     fn from_name(name: &OsStr) -> Result<Option<Self>, StartError> {
@@ -67,11 +73,12 @@ impl Threads {
         }
     }
 
-    fn for_cores(cores: usize) -> Self {
-        match cores {
-            ..CORES_FOR_PER_STAGE => Self::SeparateApply,
-            _ => Self::PerStage { cores: Vec::new() },
+    /// A thread for each stage has seven more hand-overs, which are cheap only while threads poll.
+    fn for_cores(cores: usize, idle: IdleStrategy) -> Self {
+        if cores < CORES_FOR_PER_STAGE || idle == IdleStrategy::Park {
+            return Self::SeparateApply;
         }
+        Self::PerStage { cores: Vec::new() }
     }
 }
 
@@ -85,13 +92,27 @@ mod tests {
 
     #[test]
     fn user_code_shares_the_consensus_thread_only_on_request() {
-        let layout = |threads| Layout::of(&threads).expect("it names one");
+        let layout = |threads| Layout::of(&threads, IdleStrategy::Auto).expect("it names one");
         for cores in [1, 2, 4, 7] {
-            assert_eq!(layout(Threads::for_cores(cores)), Layout::SeparateApply);
+            assert_eq!(
+                layout(Threads::for_cores(cores, IdleStrategy::Auto)),
+                Layout::SeparateApply
+            );
         }
         for cores in [8, 64] {
-            assert_eq!(layout(Threads::for_cores(cores)), Layout::PerStage);
+            assert_eq!(
+                layout(Threads::for_cores(cores, IdleStrategy::Auto)),
+                Layout::PerStage
+            );
         }
         assert_eq!(layout(Threads::Shared), Layout::Shared);
+    }
+
+    #[test]
+    fn threads_that_do_not_poll_get_few_hand_overs() {
+        assert_eq!(
+            Threads::for_cores(64, IdleStrategy::Park),
+            Threads::SeparateApply
+        );
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::error::Fault;
 use crate::flow::links::shared::{Shared, Stop};
@@ -115,6 +115,8 @@ pub(crate) trait Common<A>: Send + 'static {
     fn reap(&mut self) {}
     /// Starts the flushes that the groups have asked for in this turn.
     fn submit(&mut self) {}
+    /// The thread polls for the next step until then, and so may those that help with its flushes.
+    fn poll_until(&mut self, _until: Option<Instant>) {}
     /// When [`Common::tick`] or [`Common::receive`] has something to do without any input.
     fn deadline_us(&self) -> u64 {
         u64::MAX

@@ -93,6 +93,12 @@ impl Clock {
         self.now_us()
     }
 
+    /// Whether a CPU quota has caused the stall that has just ended. In a simulation, every stall
+    /// stands for a quota.
+    pub(crate) fn is_stall_of_quota(&self) -> bool {
+        !matches!(self, Self::System { .. }) || ringbuf::note_stall()
+    }
+
     /// Whether [`Clock::sleep`] lets time pass on this thread.
     pub(crate) fn can_sleep(&self) -> bool {
         match self {

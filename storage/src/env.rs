@@ -115,6 +115,13 @@ impl Env {
         self.journal.submit();
     }
 
+    /// The appending thread polls for the next step of a command until then. The thread that
+    /// submits or makes its flushes, if there is one, polls for them as long.
+    #[inline]
+    pub fn poll_until(&self, until: Option<std::time::Instant>) {
+        self.flusher.poll_until(until);
+    }
+
     /// Takes the flushes that have completed, and calls [`Options::on_complete`] of their logs,
     /// once for each flush. Begins the next batch of the journal, if one was submitted meanwhile.
     /// Never waits, and makes no system call if there are none.

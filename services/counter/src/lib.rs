@@ -227,8 +227,8 @@ struct ServeArgs {
     #[arg(long, help_heading = RAFT, value_name = "STRATEGY", value_enum,
         default_value_t = IdleArg::Auto)]
     idle: IdleArg,
-    /// Never pause between batches, which a leader otherwise does while a CPU quota or a neighbour
-    /// keeps stalling it.
+    /// Never pause between batches, which a leader otherwise does while a CPU quota keeps stalling
+    /// it.
     #[arg(long, help_heading = RAFT)]
     no_batch_pause: bool,
     /// Keep the cluster from switching to a later version of the commands, so that a downgrade

@@ -187,6 +187,7 @@ impl Consensus {
                 now_us,
                 !engine.keeps_leading(),
                 &engine.shared.requests.intake,
+                || engine.shared.clock.is_stall_of_quota(),
             );
         if has_ended {
             inputs.rings.mark(bit::PROPOSE);

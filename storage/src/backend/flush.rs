@@ -4,6 +4,7 @@
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::backend::completion_event::CompletionEvent;
 use crate::backend::direct::{DirectWriter, OnWritten};
@@ -71,6 +72,15 @@ impl FlushService {
             #[cfg(all(target_os = "linux", feature = "io-uring"))]
             FlushService::Uring(uring) => uring.expect_pools(),
             FlushService::Thread(thread) => thread.allow_growth(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn poll_until(&self, until: Option<Instant>) {
+        match self {
+            #[cfg(all(target_os = "linux", feature = "io-uring"))]
+            FlushService::Uring(uring) => uring.poll_until(until),
+            FlushService::Thread(thread) => thread.poll_until(until),
         }
     }
 

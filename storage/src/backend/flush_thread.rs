@@ -3,6 +3,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::backend::File;
 use crate::backend::pool::Pool;
@@ -38,6 +39,10 @@ impl FlushThread {
 
     pub(crate) fn allow_growth(&self) {
         self.pool.allow_growth();
+    }
+
+    pub(crate) fn poll_until(&self, until: Option<Instant>) {
+        self.pool.polling().set(until);
     }
 
     pub(crate) fn flush(&self, requests: impl Iterator<Item = Request>) {

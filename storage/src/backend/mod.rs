@@ -44,6 +44,7 @@ mod job;
 pub(crate) mod lock;
 pub(crate) mod low_priority;
 pub mod parallel;
+mod polling;
 pub mod pool;
 mod private;
 pub mod probe;

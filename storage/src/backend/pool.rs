@@ -44,11 +44,13 @@
 //! at all, the groups wait for each other.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 
+use crate::backend::polling::Polling;
 use crate::backend::reserve::Share;
 use crate::backend::{affinity, job};
 use crate::lock::{Condvar, Mutex};
@@ -74,6 +76,9 @@ struct Shared<T> {
     /// Never held during a job, or while a thread is started.
     state: Mutex<State<T>>,
     added: Condvar,
+    /// One idle thread polls while this lasts, until `is_added` is set.
+    polling: Polling,
+    is_added: AtomicBool,
 }
 
 struct State<T> {
@@ -84,6 +89,8 @@ struct State<T> {
     busy_count: usize,
     min_threads: usize,
     max_threads: usize,
+    /// A thread polls, and takes the first job without a wake-up.
+    has_poller: bool,
     is_ending: bool,
 }
 
@@ -103,9 +110,12 @@ impl<T: Send + 'static> Pool<T> {
                 busy_count: 0,
                 min_threads: 0,
                 max_threads: MAX_THREADS,
+                has_poller: false,
                 is_ending: false,
             }),
             added: Condvar::new(),
+            polling: Polling::default(),
+            is_added: AtomicBool::new(false),
         }))
     }
 
@@ -127,11 +137,18 @@ impl<T: Send + 'static> Pool<T> {
         self.0.state().max_threads = MAX_THREADS;
     }
 
+    pub(super) fn polling(&self) -> &Polling {
+        &self.0.polling
+    }
+
     /// Queues a job. If the system refuses the pool's first thread, the job runs here.
     pub fn add(&self, job: T) {
         let mut state = self.0.state();
         state.jobs.push_back(job);
-        if !state.lacks_spare() {
+        if state.has_poller && state.jobs.len() == 1 {
+            drop(state);
+            return self.0.is_added.store(true, Ordering::Relaxed);
+        } else if !state.lacks_spare() {
             drop(state);
             return self.0.added.notify_one();
         } else if self.0.start_thread(state).is_ok() {
@@ -191,6 +208,13 @@ impl<T: Send + 'static> Shared<T> {
                 has_timed_out = false;
             } else if state.is_ending {
                 return;
+            } else if !state.has_poller && self.polling.lasts() {
+                state.has_poller = true;
+                self.is_added.store(false, Ordering::Relaxed);
+                drop(state);
+                self.polling.wait(|| self.is_added.load(Ordering::Relaxed));
+                state = self.state();
+                state.has_poller = false;
             } else if state.thread_count <= state.min_threads {
                 state = self.added.wait(state);
             } else if has_timed_out && !state.has_one_spare() {
@@ -249,6 +273,22 @@ mod tests {
     use std::sync::{RwLock, mpsc};
 
     use super::*;
+
+    #[test]
+    fn beside_a_thread_that_polls_the_others_are_woken_for_further_jobs() {
+        let (all, (end, ended)) = (Arc::new(std::sync::Barrier::new(3)), mpsc::channel());
+        let pool = Pool::new("pool".into(), move |()| _ = end.send(all.wait()));
+        let pool = pool.with_threads(3).expect("they start");
+        let limit = Duration::from_secs(600);
+        pool.polling().set(Some(std::time::Instant::now() + limit));
+        for _ in 0..20 {
+            (0..3).for_each(|_| pool.add(()));
+            for _ in 0..3 {
+                ended.recv_timeout(limit / 10).expect("all three run");
+            }
+        }
+        pool.polling().set(None);
+    }
 
     #[test]
     fn a_pool_grows_only_to_its_limit_and_finishes_its_jobs() {

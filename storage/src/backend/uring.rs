@@ -318,6 +318,12 @@ impl Uring {
         })
     }
 
+    pub(crate) fn poll_until(&self, until: Option<Instant>) {
+        if let Some(submitter) = &self.submitter {
+            submitter.poll_until(until);
+        }
+    }
+
     pub(crate) fn end_writes(&self) {
         if let Some(submitter) = &self.submitter {
             submitter.stop();

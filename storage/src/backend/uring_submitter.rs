@@ -13,14 +13,17 @@
 //! another write (`uring.rs`).
 //!
 //! A host has this thread, `ringraft-submit`, unless `uname -r` names a version with the fix. A
-//! name such as `6.8.0-90-generic` hides the stable version, and so names none. The thread costs
-//! two more wake-ups for a flush: one to submit the write, and one to post its end.
+//! name such as `6.8.0-90-generic` hides the stable version, and so names none. Asleep, the
+//! thread would cost two more wake-ups for a flush: one to submit the write, and one to post its
+//! end. So it polls while the appending thread does (`polling.rs`).
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle, Thread};
+use std::time::Instant;
 
+use crate::backend::polling::Polling;
 use crate::lock::Mutex;
 
 /// The first version of Linux with the fix, and the first fixed version of each older stable
@@ -56,9 +59,17 @@ pub(super) fn survives_freeze(release: &str) -> bool {
 pub(super) struct Submitter {
     handle: Mutex<Option<JoinHandle<()>>>,
     to_wake: OnceLock<Thread>,
-    is_stopping: Arc<AtomicBool>,
+    signals: Arc<Signals>,
     /// The number of direct writes that have a slot.
     pub(super) writes_in_ring: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Signals {
+    is_stopping: AtomicBool,
+    /// Ends the polling. Only the thread's `unpark` ends a sleep.
+    is_woken: AtomicBool,
+    polling: Polling,
 }
 
 impl Submitter {
@@ -67,12 +78,17 @@ impl Submitter {
     pub(super) fn start(&self, submit: impl Fn() + Send + 'static) -> io::Result<()> {
         let mut handle = self.handle.lock();
         if handle.is_none() {
-            let is_stopping = self.is_stopping.clone();
+            let signals = self.signals.clone();
             let builder = thread::Builder::new().name("ringraft-submit".into());
             let started = builder.spawn(move || {
-                while !is_stopping.load(Ordering::Acquire) {
+                while !signals.is_stopping.load(Ordering::Acquire) {
                     submit();
-                    thread::park();
+                    signals
+                        .polling
+                        .wait(|| signals.is_woken.load(Ordering::Relaxed));
+                    if !signals.is_woken.swap(false, Ordering::AcqRel) {
+                        thread::park();
+                    }
                 }
             })?;
             self.to_wake.get_or_init(|| started.thread().clone());
@@ -82,14 +98,19 @@ impl Submitter {
     }
 
     pub(super) fn wake(&self) {
+        self.signals.is_woken.store(true, Ordering::Release);
         self.to_wake.get().expect("it was started").unpark();
+    }
+
+    pub(super) fn poll_until(&self, until: Option<Instant>) {
+        self.signals.polling.set(until);
     }
 
     /// Ends the thread. The kernel cancels the thread's requests.
     pub(super) fn stop(&self) {
         let mut handle = self.handle.lock();
         let Some(handle) = handle.take() else { return };
-        self.is_stopping.store(true, Ordering::Release);
+        self.signals.is_stopping.store(true, Ordering::Release);
         self.wake();
         // After a failure of the ring the submitter runs callbacks, and a callback may drop the
         // last user.
@@ -102,6 +123,20 @@ impl Submitter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_submitter_that_polls_or_sleeps_follows_each_wake_up() {
+        let (submitter, (call, calls)) = (Submitter::default(), std::sync::mpsc::channel());
+        submitter.start(move || _ = call.send(())).expect("started");
+        let limit = std::time::Duration::from_secs(600);
+        for round in 0..50 {
+            calls.recv_timeout(limit / 10).expect("it submits");
+            submitter.poll_until((round % 5 > 0).then(|| Instant::now() + limit));
+            submitter.wake();
+        }
+        submitter.poll_until(None);
+        submitter.stop();
+    }
 
     #[test]
     fn only_a_release_with_the_fix_survives_a_freeze() {
