@@ -163,7 +163,7 @@ fn a_script_lists_the_keys_of_a_pattern_while_others_create_keys() {
     let listings = [
         "return #redis.call('keys', 'token:*')",
         "local cursor, count = 0, 0 repeat \
-         local page = redis.call('scan', cursor, 'match', 'token:*', 'count', 100) \
+         local page = redis.call('scan', cursor, 'match', 'token:*', 'count', 300) \
          cursor, count = page[1], count + #page[2] until cursor == '0' return count",
     ];
     let (mut client, mut sets) = (cluster.client(1), redis::pipe());
