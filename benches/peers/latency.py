@@ -78,7 +78,8 @@ def arguments() -> argparse.Namespace:
         parser.error("the setting `older` needs --older DIR")
     if args.quota is not None and (args.quota < 0.1 or args.aeron):
         parser.error("--quota must be at least 0.1, and needs --aeron none")
-    if args.aeron and (lacking := {"idle", "long", "groups"} & set(args.loads)):
+    # Aeron's peak needs the care for its page cache that `run` takes.
+    if args.aeron and (lacking := {"idle", "peak", "long", "groups"} & set(args.loads)):
         parser.error(f"--loads {','.join(lacking)} needs --aeron none")
     return args
 
@@ -157,7 +158,8 @@ def rows(title: str, slices: Slices) -> list[str]:
 
 def main(stack: contextlib.ExitStack) -> None:
     args = arguments()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped by SIGTERM"))
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        signal.signal(number, lambda *_: sys.exit("stopped by a signal"))
     if not args.binaries:
         say("building ringraft ...")
         tools.build_own()

@@ -157,11 +157,11 @@ class ModelDisks(contextlib.AbstractContextManager["ModelDisks"]):
             mount_new_ext4(f"{top}/fuse/{disk}", f"loop{loop_number}", self.directories[-1])
 
 
-def mount_private_tmpfs(top: str, stack: contextlib.ExitStack) -> None:
+def mount_private_tmpfs(top: str, stack: contextlib.ExitStack, size: str = "50%") -> None:
     """Moves the calling thread to a new mount namespace, and mounts a tmpfs there."""
     _check_call(_LIBC.unshare(CLONE_NEWNS), "unshare")
     _mount("none", "/", "none", flags=MS_REC | MS_SLAVE)
-    _mount("tmpfs", top, "tmpfs", "mode=755")
+    _mount("tmpfs", top, "tmpfs", f"mode=755,size={size}")
     # This also detaches the mounts below it.
     stack.callback(_LIBC.umount2, os.fsencode(top), MNT_DETACH)
 

@@ -70,7 +70,7 @@ def _mount_fast_disks(stack: contextlib.ExitStack) -> list[str]:
     for number in numbers:
         stack.callback(_remove_device, control, number)
     top = stack.enter_context(tempfile.TemporaryDirectory(prefix="fast-disks-"))
-    mount_private_tmpfs(top, stack)
+    mount_private_tmpfs(top, stack, size=f"{DISK_COUNT * FAST_MIB + 1}m")
     for number in numbers:
         # The first use of a page is slow in a virtual machine, which would punish a growing log.
         with open(f"{top}/{number}", "wb", buffering=0) as file:
