@@ -6,7 +6,7 @@
 //! A thread reports each long stall, and the kernel's counters tell its cause. A busy neighbour is
 //! no quota, and neither is a hypervisor that stops the machine now and then.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -29,15 +29,16 @@ const MIN_BACKOFF_US: u64 = 4_000_000;
 const MAX_BACKOFF_US: u64 = 64_000_000;
 
 struct Quota {
-    /// `cpu.stat` of the control group with the lowest limit.
-    of_group: Option<PathBuf>,
+    /// The files of the control groups, each with the name of its counter.
+    of_groups: Vec<(PathBuf, &'static str)>,
     epoch: Instant,
     throttling: Throttling,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Counters {
-    throttled_periods: u64,
+    /// Grows whenever a control group is throttled.
+    throttled: u64,
     stolen_ticks: u64,
     all_ticks: u64,
 }
@@ -47,7 +48,7 @@ struct Counters {
 struct Throttling {
     next_reading_us: AtomicU64,
     /// The last reading.
-    throttled_periods: AtomicU64,
+    throttled: AtomicU64,
     stolen_ticks: AtomicU64,
     all_ticks: AtomicU64,
     /// A throttled period before this time is a repetition.
@@ -56,18 +57,26 @@ struct Throttling {
     backoff_us: AtomicU64,
 }
 
-static QUOTA: LazyLock<Quota> = LazyLock::new(|| {
-    let limits = control_groups("cpu").into_iter();
-    let limits = limits.filter_map(|group| Some((limit_in_cores(&group)?, group)));
-    let lowest = limits.min_by(|one, other| one.0.total_cmp(&other.0));
-    Quota {
-        of_group: lowest.map(|(_, group)| group.join("cpu.stat")),
-        epoch: Instant::now(),
-        throttling: Throttling::default(),
-    }
+static QUOTA: LazyLock<Quota> = LazyLock::new(|| Quota {
+    of_groups: counters_of(control_groups("cpu")),
+    epoch: Instant::now(),
+    throttling: Throttling::default(),
 });
 
-/// Looks for the control group, once in each process.
+/// Any group may get a limit later. `cpu.stat` counts only the group's own limit; `cpu.stat.local`
+/// also counts that of a parent that a container does not see.
+fn counters_of(groups: Vec<PathBuf>) -> Vec<(PathBuf, &'static str)> {
+    let names = [
+        ("cpu.stat", "nr_throttled "),
+        ("cpu.stat.local", "throttled_usec "),
+    ];
+    let files = groups
+        .iter()
+        .flat_map(|group| names.map(|(file, name)| (group.join(file), name)));
+    files.filter(|(file, _)| file.exists()).collect()
+}
+
+/// Looks for the control groups, once in each process.
 pub(crate) fn prepare() {
     LazyLock::force(&QUOTA);
 }
@@ -82,7 +91,7 @@ pub(crate) fn is_throttled(now: Instant) -> bool {
 #[cold]
 pub fn note_stall() -> bool {
     let now_us = QUOTA.micros(Instant::now());
-    let read = || Counters::read(QUOTA.of_group.as_deref(), Path::new("/proc/stat"));
+    let read = || Counters::read(&QUOTA.of_groups, Path::new("/proc/stat"));
     QUOTA.throttling.note_stall(now_us, read);
     QUOTA.throttling.lasts(now_us)
 }
@@ -93,24 +102,15 @@ impl Quota {
     }
 }
 
-/// The unlimited quota is `max` in version 2, and -1 in version 1.
-fn limit_in_cores(group: &Path) -> Option<f64> {
-    let files = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"];
-    let text = String::from_iter(
-        files
-            .iter()
-            .flat_map(|it| fs::read_to_string(group.join(it))),
-    );
-    let mut numbers = text.split_whitespace().map(|it| it.parse::<u32>().ok());
-    Some(f64::from(numbers.next()??) / f64::from(numbers.next()??))
-}
-
 impl Counters {
-    fn read(of_group: Option<&Path>, of_machine: &Path) -> Option<Self> {
-        let [throttled_periods] = of_group.map_or(Some([0]), |it| numbers(it, "nr_throttled "))?;
+    fn read(of_groups: &[(PathBuf, &str)], of_machine: &Path) -> Option<Self> {
+        let counts = of_groups
+            .iter()
+            .filter_map(|(file, name)| numbers::<1>(file, name));
+        let throttled = counts.flatten().sum();
         let ticks: [u64; 8] = numbers(of_machine, "cpu ")?;
         Some(Self {
-            throttled_periods,
+            throttled,
             stolen_ticks: ticks[7],
             all_ticks: ticks.iter().sum(),
         })
@@ -135,19 +135,17 @@ impl Throttling {
 
     fn note_stall(&self, now_us: u64, read: impl FnOnce() -> Option<Counters>) {
         let claim = |due_us| (due_us <= now_us).then_some(now_us + READING_US);
-        if self
-            .next_reading_us
-            .try_update(Relaxed, Relaxed, claim)
-            .is_err()
-        {
+        let Ok(due_us) = self.next_reading_us.try_update(Relaxed, Relaxed, claim) else {
             return;
-        }
+        };
         let growth = |last: &AtomicU64, now: u64| now.saturating_sub(last.swap(now, Relaxed));
         let Some(counters) = read() else { return };
         let stolen = growth(&self.stolen_ticks, counters.stolen_ticks);
-        // After a long back-off, only the second stall shows the hypervisor's present share.
-        let is_stolen = stolen * STOLEN_PART > growth(&self.all_ticks, counters.all_ticks);
-        if growth(&self.throttled_periods, counters.throttled_periods) > 0 || is_stolen {
+        let all = growth(&self.all_ticks, counters.all_ticks);
+        // On some hosts sleeping causes steal, so only a time of polling tells about a quota.
+        let has_polled = due_us >= self.until_us.load(Relaxed) + READING_US;
+        let is_stolen = has_polled && stolen * STOLEN_PART > all;
+        if growth(&self.throttled, counters.throttled) > 0 || is_stolen {
             self.note_throttled(now_us);
         }
     }
@@ -194,7 +192,7 @@ mod tests {
             counters.all_ticks += TICKS;
             if let Some(stall) = stall(*period, polls) {
                 match stall {
-                    Stall::Group => counters.throttled_periods += 1,
+                    Stall::Group => counters.throttled += 1,
                     Stall::Hypervisor(ticks) => counters.stolen_ticks += ticks,
                     Stall::Neighbour => {}
                 }
@@ -230,26 +228,27 @@ mod tests {
     }
 
     #[test]
+    fn steal_that_comes_from_sleeping_does_not_keep_the_polling_off() {
+        let stall = |period, polls: bool| {
+            let stolen_ticks = if period < 5 || !polls { 4 } else { 1 };
+            Some(Stall::Hypervisor(stolen_ticks))
+        };
+        assert_eq!(polling(1000, stall).len(), 960);
+    }
+
+    #[test]
     fn polling_returns_four_seconds_after_other_work_has_exceeded_the_quota() {
         let polls = polling(1000, |period, _| (period < 600).then_some(Stall::Group));
         assert_eq!((polls[2], polls.len()), (640, 362));
     }
 
     #[test]
-    fn the_files_of_both_versions_are_read() {
-        let group = std::env::temp_dir().join(format!("ringbuf-quota-{}", std::process::id()));
-        let with = |files: &[(&str, &str)]| {
-            fs::create_dir(&group).expect("created");
-            for (name, text) in files {
-                fs::write(group.join(name), text).expect("written");
-            }
-            let counters = Counters::read(Some(&group.join("cpu.stat")), &group.join("stat"));
-            let found = (limit_in_cores(&group), counters);
-            fs::remove_dir_all(&group).expect("removed");
-            found
-        };
-        let found = with(&[
-            ("cpu.max", "120000 100000\n"),
+    fn the_counters_of_all_groups_and_of_the_machine_are_read() {
+        let parent = std::env::temp_dir().join(format!("ringbuf-quota-{}", std::process::id()));
+        std::fs::create_dir_all(parent.join("own")).expect("created");
+        for (name, text) in [
+            ("own/cpu.stat", "usage_usec 3\n"),
+            ("own/cpu.stat.local", "throttled_usec 500\n"),
             (
                 "cpu.stat",
                 "nr_periods 9\nnr_throttled 7\nthrottled_usec 5\n",
@@ -258,19 +257,18 @@ mod tests {
                 "stat",
                 "cpu  1 1 1 1 1 1 1 3 9 9\ncpu0 0 0 0 0 0 0 0 0 0 0\n",
             ),
-        ]);
+        ] {
+            std::fs::write(parent.join(name), text).expect("written");
+        }
+        let files = counters_of(vec![parent.join("own"), parent.clone()]);
+        let read = || Counters::read(&files, &parent.join("stat"));
         let counters = Counters {
-            throttled_periods: 7,
+            throttled: 507,
             stolen_ticks: 3,
             all_ticks: 10,
         };
-        assert_eq!(found, (Some(1.2), Some(counters)));
-        assert_eq!(with(&[("cpu.max", "max 100000\n")]), (None, None));
-        let period = ("cpu.cfs_period_us", "100000\n");
-        assert_eq!(
-            with(&[("cpu.cfs_quota_us", "50000\n"), period]).0,
-            Some(0.5)
-        );
-        assert_eq!(with(&[("cpu.cfs_quota_us", "-1\n"), period]).0, None);
+        assert_eq!(read(), Some(counters));
+        std::fs::remove_dir_all(&parent).expect("removed");
+        assert_eq!(read(), None);
     }
 }

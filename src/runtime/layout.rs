@@ -49,13 +49,10 @@ impl Threads {
         Self::from_name(&std::env::var_os("RINGRAFT_THREADS").unwrap_or_default())
     }
 
-    /// [`PerStage`](Threads::PerStage) if this process may use 8 cores or more, and `RINGRAFT_IDLE`
-    /// lets its threads poll; otherwise [`SeparateApply`](Threads::SeparateApply).
+    /// [`PerStage`](Threads::PerStage) if this process may use 8 cores or more, otherwise
+    /// [`SeparateApply`](Threads::SeparateApply).
     pub fn for_this_machine() -> Self {
-        Self::for_cores(
-            cores(),
-            IdleStrategy::Auto.or_from_env().unwrap_or_default(),
-        )
+        Self::for_cores(cores(), IdleStrategy::Auto)
     }
 
     fn from_name(name: &OsStr) -> Result<Option<Self>, StartError> {

@@ -423,7 +423,8 @@ fn parse_time(text: &str) -> Result<Duration, humantime::DurationError> {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum ThreadsArg {
-    /// `driven` on fewer than 8 cores, otherwise `per-stage`, unless RINGRAFT_THREADS is set.
+    /// `driven` on fewer than 8 cores, otherwise `per-stage`, or `separate-apply` if threads park;
+    /// unless RINGRAFT_THREADS is set.
     Auto,
     /// The thread that serves the clients also runs all stages.
     Driven,

@@ -5,7 +5,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// The longest polling after a job: a quick flush, and the gap to the next command. The appending
+/// thread also polls for reads, which need no flush.
+const LONGEST: Duration = Duration::from_millis(4);
 
 #[derive(Debug)]
 pub(crate) struct Polling {
@@ -39,8 +43,22 @@ impl Polling {
 
     /// Yields until the thread `has_job`, or has to sleep.
     pub(super) fn wait(&self, has_job: impl Fn() -> bool) {
-        while !has_job() && self.lasts() {
+        let begin = Instant::now();
+        while !has_job() && self.lasts() && begin.elapsed() < LONGEST {
             thread::yield_now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_without_jobs_stops_polling_although_the_appending_thread_goes_on() {
+        let polling = Polling::default();
+        polling.set(Some(Instant::now() + Duration::from_secs(120)));
+        polling.wait(|| false);
+        assert!(polling.lasts());
     }
 }

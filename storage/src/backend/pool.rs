@@ -76,7 +76,7 @@ struct Shared<T> {
     /// Never held during a job, or while a thread is started.
     state: Mutex<State<T>>,
     added: Condvar,
-    /// One idle thread polls while this lasts, until `is_added` is set.
+    /// After its job, one thread polls while this lasts, until `is_added` is set.
     polling: Polling,
     is_added: AtomicBool,
 }
@@ -189,6 +189,7 @@ impl<T: Send + 'static> Shared<T> {
 
     fn work(self: &Arc<Self>, share: Option<Share>) {
         let (mut state, mut has_timed_out) = (self.state(), false);
+        let mut has_had_job = false;
         loop {
             if share.as_ref().is_some_and(Share::is_lost)
                 && state.thread_count > state.min_threads.max(state.busy_count + 1)
@@ -205,10 +206,11 @@ impl<T: Send + 'static> Shared<T> {
                 job::run(|| (self.run)(job));
                 state = self.state();
                 state.busy_count -= 1;
-                has_timed_out = false;
+                (has_timed_out, has_had_job) = (false, true);
             } else if state.is_ending {
                 return;
-            } else if !state.has_poller && self.polling.lasts() {
+            } else if std::mem::take(&mut has_had_job) && !state.has_poller && self.polling.lasts()
+            {
                 state.has_poller = true;
                 self.is_added.store(false, Ordering::Relaxed);
                 drop(state);
