@@ -217,7 +217,8 @@ mod tests {
         let request = |gap_us| {
             now += Duration::from_micros(gap_us);
             idler.expect_at(now, Expect::Step);
-            assert!(idler.polls_until.is_some());
+            let window = idler.polls_until.expect("it polls") - now;
+            assert!(window == WINDOW || window == LONE_WINDOW, "{window:?}");
             idler.expect_at(now, Expect::Request);
             idler.polls_until.is_some()
         };
