@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use crate::control_group::control_groups;
 
-/// A yield of this length is a stall: it is longer than the time slice of a neighbour.
-pub(crate) const STALL: Duration = Duration::from_millis(5);
+/// A delay of this length is a stall: it is longer than the time slice of a neighbour.
+pub const STALL: Duration = Duration::from_millis(5);
 /// The least time between two readings of the counters: a little below the usual period of a quota.
 const READING_US: u64 = 90_000;
 /// A hypervisor that takes this part of the machine's time, and in long stalls, enforces a quota.
