@@ -9,7 +9,7 @@
 //! - No thread polls while a CPU quota throttles the process (`quota.rs`).
 
 use std::ffi::OsStr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{hint, thread};
 
 use crate::quota;
@@ -94,6 +94,8 @@ pub struct Idler {
     lone_until: Option<Instant>,
     /// Whether the next request has come within the window after such steps.
     successors: Credit<1>,
+    /// The time that the last request has taken to come.
+    last_gap: Duration,
 }
 
 impl Idler {
@@ -107,6 +109,7 @@ impl Idler {
             stepped_at: None,
             lone_until: None,
             successors: Credit::default(),
+            last_gap: Duration::MAX,
         }
     }
 
@@ -122,7 +125,8 @@ impl Idler {
 
     fn expect_at(&mut self, now: Instant, next: Expect) {
         if let Some(ended_at) = self.ended_at.take() {
-            self.successors.record(now - ended_at <= WINDOW);
+            self.last_gap = now - ended_at;
+            self.successors.record(self.last_gap <= WINDOW);
         }
         self.ended_at = (next == Expect::Request).then_some(now);
         if self
@@ -139,6 +143,16 @@ impl Idler {
         };
         let polls = next == Expect::Step || self.successors.is_good();
         self.polls_until = polls.then(|| now + window);
+    }
+
+    /// Whether the thread polls for a further request, after a step that has left none in flight.
+    /// It is for a thread that saves work if that request comes within `time`. So even a throttled
+    /// thread polls for that time, if the last request has come about as soon.
+    pub fn polls_for_request(&mut self, time: Duration) -> bool {
+        if self.polls_until.is_none() && self.last_gap <= 2 * time {
+            self.polls_until = self.ended_at.map(|ended_at| ended_at + time);
+        }
+        self.polls_until.is_some()
     }
 
     /// The end of the thread's polling for what it expects; `None` if it is going to sleep.
@@ -206,8 +220,6 @@ impl Idler {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// Requests of one step each, with these gaps in microseconds. Returns after which of them the
@@ -223,6 +235,20 @@ mod tests {
             idler.polls_until.is_some()
         };
         gaps_us.into_iter().map(request).collect()
+    }
+
+    #[test]
+    fn a_throttled_thread_polls_only_for_a_request_that_follows_at_once() {
+        let (mut idler, mut now) = (Idler::new(IdleStrategy::Auto), Instant::now());
+        let time = Duration::from_micros(50);
+        for (gap, polls) in [(time, false), (time, true), (10 * time, false)] {
+            now += gap;
+            idler.expect_at(now, Expect::Step);
+            idler.expect_at(now, Expect::Request);
+            idler.polls_until = None;
+            assert_eq!(idler.polls_for_request(time), polls, "{gap:?}");
+            assert_eq!(idler.polls_until, polls.then(|| now + time));
+        }
     }
 
     #[test]

@@ -206,6 +206,8 @@ pub(crate) struct RunPlan {
     pub(crate) operator: Option<OperatorPlan>,
     /// An operator repairs what the final check of liveness finds stuck.
     pub(crate) has_final_repairs: bool,
+    /// A follower's other tasks may run between a commit and its publication to the apply stage.
+    pub(crate) postpones_commits: bool,
     /// No node has higher limits.
     pub(crate) config: Config,
     /// Nodes may have lower limits for entries, batches and windows.
@@ -272,6 +274,7 @@ impl RunPlan {
             initial_members: hosts,
             operator: None,
             has_final_repairs: true,
+            postpones_commits: false,
             rings: RingSizes {
                 small: rng.pick(&[128, 128, 1024]),
                 bulk: rng.pick(&[128, 512]),
@@ -362,6 +365,7 @@ impl RunPlan {
             initial_members: hosts,
             operator: None,
             has_final_repairs: true,
+            postpones_commits: false,
             rings: RingSizes::of(&config.group),
             conditions: NetworkConditions {
                 delay_us: 50,

@@ -17,7 +17,8 @@ use crate::flow::links::rings::bit;
 impl Consensus {
     /// Runs one turn. Returns the number of inputs taken.
     pub(crate) fn poll(&mut self, now_us: u64) -> usize {
-        let mut work = self.run_timers(now_us);
+        let mut work = self.publish_postponed_commit();
+        work += self.run_timers(now_us);
         work += self.engine.run_early_duties(now_us);
         if self.engine.senders.has_capacity() {
             // Replicate and append: a quorum of disks commits entries, for the apply stage.
@@ -38,10 +39,20 @@ impl Consensus {
         work + self.engine.release_stale_reads(now_us)
     }
 
+    /// Publishes the commit index that the last turn has postponed. Returns 1 if there was one.
+    pub(crate) fn publish_postponed_commit(&mut self) -> usize {
+        let is_postponed = self.engine.publisher.is_commit_postponed();
+        if is_postponed {
+            self.engine.publish_commit();
+        }
+        usize::from(is_postponed)
+    }
+
     /// Whether a turn would do something now. The simulator's check "stages say when they have
     /// work" finds a step that is missing here, or in [`Consensus::deadline_us`].
     pub(crate) fn has_work(&mut self) -> bool {
-        self.can_end_pacing_wait()
+        self.engine.publisher.is_commit_postponed()
+            || self.can_end_pacing_wait()
             || self.engine.has_work_for_duties()
             || self.engine.can_release_stale_reads()
             || self.engine.senders.has_capacity() && self.has_input()

@@ -168,8 +168,19 @@ impl Process {
         }
     }
 
-    /// Polls one task, as its thread would.
+    /// Polls one task, as its thread would. A commit index that the task postpones follows at once.
     pub(crate) fn poll(&mut self, task: Task, connections: &mut impl Link) -> Result<usize, Fault> {
+        let work = self.poll_and_postpone(task, connections)?;
+        self.stages.consensus.publish_postponed_commit();
+        Ok(work)
+    }
+
+    /// Polls one task. Other tasks may run before a postponed commit index is published.
+    pub(crate) fn poll_and_postpone(
+        &mut self,
+        task: Task,
+        connections: &mut impl Link,
+    ) -> Result<usize, Fault> {
         let now_us = self.clock.now_us();
         let Stages {
             consensus,

@@ -100,6 +100,7 @@ impl<'a> World<'a> {
         plan.draw_drivers(&mut Rng::new(!options.seed).fork());
         // A draw would give every seed another run.
         plan.has_final_repairs = options.final_repairs.unwrap_or(options.seed % 4 != 3);
+        plan.postpones_commits = options.seed % 4 == 2;
         Self::of(plan, &mut rng, listener)
     }
 
@@ -304,7 +305,11 @@ impl<'a> World<'a> {
             && Threads::is_idle(task, process.clock.now_us(), stages);
         let host = &mut self.hosts[at.host];
         let server = host.process.as_mut().expect("it runs");
-        let polled = process.poll(task, &mut server.connections);
+        let polled = if self.plan.postpones_commits {
+            process.poll_and_postpone(task, &mut server.connections)
+        } else {
+            process.poll(task, &mut server.connections)
+        };
         let has_started_flush =
             task == Task::Flush && process.stages.append.log().flushes() > flushes;
         if let Some(journal) = host.journal.as_mut().filter(|_| has_started_flush) {
