@@ -13,7 +13,7 @@
 //! calls in flight. For example, a keep-alive passes 10,000 queued reads, which could otherwise
 //! delay it until the session expires.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::VecDeque;
 
 use net::channel::Outbox;
 use ringraft_session::wire::{self, Call, Consistency, Outcome, Response, Role, Status};
@@ -23,6 +23,7 @@ use crate::time::{Backoff, NEVER};
 
 /// A call that has no outcome yet.
 struct Slot<T> {
+    number: u64,
     tag: T,
     /// The encoded call, which every attempt sends unchanged.
     body: Vec<u8>,
@@ -57,12 +58,13 @@ struct Waiting {
 }
 
 pub(crate) struct Calls<T> {
-    /// The calls by number. Invariant: a call with a higher number has no earlier deadline.
-    slots: BTreeMap<u64, Slot<T>>,
+    /// In the order of their numbers. Calls mostly end in that order too, so they leave near the
+    /// front. Invariant: a call with a higher number has no earlier deadline.
+    slots: VecDeque<Slot<T>>,
     /// The number of the next call.
     pub(crate) next: u64,
-    /// Invariant: each element has a slot, and that slot is not sent.
-    waiting: BTreeSet<Waiting>,
+    /// Sorted. Invariant: each element has a slot, and that slot is not sent.
+    waiting: VecDeque<Waiting>,
     /// The element of `waiting` for the latest call of the session, which is sent first.
     urgent: Option<Waiting>,
     /// The ids of cancelled fetches that still wait at the node, which has to be told.
@@ -79,9 +81,9 @@ pub(crate) struct Calls<T> {
 impl<T> Calls<T> {
     pub(crate) fn new() -> Self {
         Self {
-            slots: BTreeMap::new(),
+            slots: VecDeque::new(),
             next: 1,
-            waiting: BTreeSet::new(),
+            waiting: VecDeque::new(),
             urgent: None,
             cancelled: Vec::new(),
             bytes: 0,
@@ -100,15 +102,14 @@ impl<T> Calls<T> {
     pub(crate) fn due_us(&self, sent_us: u64) -> u64 {
         let retry_us = self
             .waiting
-            .first()
+            .front()
             .into_iter()
             .chain(&self.urgent)
             .map(|it| it.from_us)
             .filter(|from_us| *from_us > sent_us)
             .min();
         self.slots
-            .values()
-            .next()
+            .front()
             .map_or(NEVER, |slot| slot.deadline_us)
             .min(retry_us.unwrap_or(NEVER))
     }
@@ -128,37 +129,35 @@ impl<T> Calls<T> {
         };
         debug_assert!(
             self.slots
-                .last_key_value()
-                .is_none_or(|(_, last)| last.deadline_us <= now_us + timeout_us),
+                .back()
+                .is_none_or(|last| last.deadline_us <= now_us + timeout_us),
             "call {} has an earlier deadline than the call before it",
             self.next
         );
         let mut body = Vec::with_capacity(64);
         call.encode(self.next as u32, &mut body);
         self.bytes += body.len();
-        self.slots.insert(
-            self.next,
-            Slot {
-                tag,
-                body,
-                kind,
-                deadline_us: now_us + timeout_us,
-                is_sent: false,
-                backoff: Backoff::default(),
-                problem: None,
-            },
-        );
+        self.slots.push_back(Slot {
+            number: self.next,
+            tag,
+            body,
+            kind,
+            deadline_us: now_us + timeout_us,
+            is_sent: false,
+            backoff: Backoff::default(),
+            problem: None,
+        });
         self.enqueue(now_us, self.next, kind);
         self.next += 1;
     }
 
     /// Ends a fetch without reporting an outcome. Does nothing if the fetch has ended already.
     pub(crate) fn cancel(&mut self, number: u64) {
-        if !self.slots.contains_key(&number) {
+        let Some(at) = self.find(number) else {
             return;
-        }
+        };
         debug_assert!(
-            self.slots[&number].kind == Kind::Fetch,
+            self.slots[at].kind == Kind::Fetch,
             "call {number} is not a fetch"
         );
         if self.remove(number).is_sent {
@@ -170,7 +169,12 @@ impl<T> Calls<T> {
 
     fn enqueue(&mut self, from_us: u64, number: u64, kind: Kind) {
         let waiting = Waiting { from_us, number };
-        self.waiting.insert(waiting);
+        if self.waiting.back().is_none_or(|last| *last < waiting) {
+            self.waiting.push_back(waiting);
+        } else {
+            let at = self.waiting.partition_point(|other| *other < waiting);
+            self.waiting.insert(at, waiting);
+        }
         if kind == Kind::Session {
             self.urgent = Some(waiting);
         }
@@ -193,19 +197,19 @@ impl<T> Calls<T> {
         }
         let is_due = |it: &Waiting| it.from_us <= now_us;
         let urgent = self.urgent.take_if(|it| is_due(it));
-        let next = match urgent.and_then(|it| self.waiting.take(&it)) {
+        let next = match urgent.and_then(|it| self.dequeue(it)) {
             None if self.in_flight < self.slow_start
-                && self.waiting.first().is_some_and(is_due) =>
+                && self.waiting.front().is_some_and(is_due) =>
             {
-                self.waiting.pop_first()
+                self.waiting.pop_front()
             }
             urgent => urgent,
         };
         let Some(Waiting { number, .. }) = next else {
             return false;
         };
-        let slot = self.slots.get_mut(&number);
-        let slot = slot.expect("a call waits only until it ends");
+        let at = self.find(number).expect("a call waits only until it ends");
+        let slot = &mut self.slots[at];
         debug_assert!(!slot.is_sent, "call {number} waits and is in flight");
         let max = node.max_request_bytes as usize;
         if matches!(slot.kind, Kind::Read { query_bytes, .. } if query_bytes > max) {
@@ -230,9 +234,10 @@ impl<T> Calls<T> {
     ) {
         let number = response.number(self.next);
         // Ignore the late answer to a call that has timed out or was cancelled.
-        let Some(slot) = self.slots.get_mut(&number).filter(|slot| slot.is_sent) else {
+        let Some(at) = self.find(number).filter(|at| self.slots[*at].is_sent) else {
             return;
         };
+        let slot = &mut self.slots[at];
         match response.outcome {
             Outcome::Done => {
                 if slot.kind == Kind::Fetch {
@@ -265,14 +270,11 @@ impl<T> Calls<T> {
     /// feeds X and Y share it. X gets its answer and fetches again at once, so Y would find the
     /// node busy after each of its pauses.
     fn resume_oldest_fetch(&mut self, now_us: u64) {
-        let first_paused = Waiting {
-            from_us: now_us + 1,
-            number: 0,
-        };
+        let first_paused = self.waiting.partition_point(|it| it.from_us <= now_us);
         let paused = self.waiting.range(first_paused..);
-        let fetches = paused.filter(|it| self.slots[&it.number].kind == Kind::Fetch);
+        let fetches = paused.filter(|it| self.slot(it.number).kind == Kind::Fetch);
         if let Some(&oldest) = fetches.min_by_key(|it| it.number) {
-            self.waiting.remove(&oldest);
+            self.dequeue(oldest);
             self.enqueue(0, oldest.number, Kind::Fetch);
         }
     }
@@ -282,13 +284,11 @@ impl<T> Calls<T> {
         debug_assert_eq!(
             self.in_flight,
             self.slots
-                .values()
+                .iter()
                 .filter(|it| it.is_sent && it.kind != Kind::Fetch)
                 .count()
         );
-        self.slots
-            .values_mut()
-            .for_each(|slot| slot.is_sent = false);
+        self.slots.iter_mut().for_each(|slot| slot.is_sent = false);
         self.in_flight = 0;
         self.cancelled.clear();
         self.resume();
@@ -298,11 +298,14 @@ impl<T> Calls<T> {
     /// changed, so the reason for the failed attempts may be gone.
     pub(crate) fn resume(&mut self) {
         self.waiting.clear();
-        for (&number, slot) in &mut self.slots {
+        for slot in &mut self.slots {
             slot.backoff = Backoff::default();
             if !slot.is_sent {
-                let waiting = Waiting { from_us: 0, number };
-                self.waiting.insert(waiting);
+                let waiting = Waiting {
+                    from_us: 0,
+                    number: slot.number,
+                };
+                self.waiting.push_back(waiting);
                 if slot.kind == Kind::Session {
                     self.urgent = Some(waiting);
                 }
@@ -311,13 +314,13 @@ impl<T> Calls<T> {
     }
 
     pub(crate) fn has_read_in_flight(&self) -> bool {
-        let mut slots = self.slots.values();
+        let mut slots = self.slots.iter();
         slots.any(|slot| slot.is_sent && matches!(slot.kind, Kind::Read { .. }))
     }
 
     /// Extends every deadline that is earlier than `until_us` to that time.
     pub(crate) fn postpone(&mut self, until_us: u64) {
-        for slot in self.slots.values_mut() {
+        for slot in self.slots.iter_mut() {
             slot.deadline_us = slot.deadline_us.max(until_us);
         }
     }
@@ -326,7 +329,7 @@ impl<T> Calls<T> {
     pub(crate) fn shed(&mut self, until_us: u64, done: &mut impl Done<T>) {
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.retain(|&Waiting { number, .. }| {
-            let slot = &self.slots[&number];
+            let slot = self.slot(number);
             let is_shed = matches!(slot.kind, Kind::Read { .. }) && slot.deadline_us <= until_us;
             if is_shed {
                 done(self.remove(number).tag, Err(Error::Busy));
@@ -344,22 +347,44 @@ impl<T> Calls<T> {
         done: &mut impl Done<T>,
     ) {
         let before = self.slots.len();
-        while let Some((&number, _)) = self
-            .slots
-            .first_key_value()
-            .filter(|(_, slot)| slot.deadline_us <= until_us)
-        {
-            let slot = self.remove(number);
+        while let Some(slot) = self.slots.front().filter(|it| it.deadline_us <= until_us) {
+            let slot = self.remove(slot.number);
             done(slot.tag, Err(slot.problem.unwrap_or_else(&error)));
         }
         if self.slots.len() < before {
-            self.waiting
-                .retain(|it| self.slots.contains_key(&it.number));
+            let first = self.slots.front().map_or(u64::MAX, |slot| slot.number);
+            self.waiting.retain(|it| first <= it.number);
         }
     }
 
+    fn dequeue(&mut self, waiting: Waiting) -> Option<Waiting> {
+        let at = self.waiting.binary_search(&waiting).ok()?;
+        self.waiting.remove(at)
+    }
+
+    /// The position of a call. It needs no search unless a later call has ended.
+    fn find(&self, number: u64) -> Option<usize> {
+        let later = self.slots.back()?.number.checked_sub(number)?;
+        let guess = (self.slots.len() - 1).checked_sub(later as usize);
+        let found = guess.filter(|at| self.slots[*at].number == number);
+        found.or_else(|| {
+            self.slots
+                .binary_search_by_key(&number, |it| it.number)
+                .ok()
+        })
+    }
+
+    fn slot(&self, number: u64) -> &Slot<T> {
+        &self.slots[self.find(number).expect("a call waits only until it ends")]
+    }
+
     fn remove(&mut self, number: u64) -> Slot<T> {
-        let slot = self.slots.remove(&number).expect("the caller has found it");
+        let slot = self.find(number).and_then(|at| self.slots.remove(at));
+        let slot = slot.expect("the caller has found it");
+        if self.slots.is_empty() {
+            self.slots.shrink_to(wire::MAX_CALLS);
+            self.waiting.shrink_to(wire::MAX_CALLS);
+        }
         self.bytes -= slot.body.len();
         self.in_flight -= usize::from(slot.is_sent && slot.kind != Kind::Fetch);
         slot
