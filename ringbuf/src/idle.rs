@@ -18,8 +18,8 @@ use crate::turnaround::{Credit, LONE_WINDOW, WINDOW};
 /// The wait strategy: what a thread does while it has no work.
 ///
 /// It applies to the stages in every layout, to a driver, to the waits for a request or a
-/// completion queue, to the port for clients, and to a client. An async task does not poll: its
-/// executor decides.
+/// completion queue, to the port for clients, and to a client. An async task polls only for a lone
+/// stale read of a shared session; otherwise its executor decides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "wait_strategy")]

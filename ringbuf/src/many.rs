@@ -202,6 +202,11 @@ impl<T: Send + Sync + 'static> ManySender<T> {
         Ok(())
     }
 
+    /// Wakes the reader for slots that were sent without a wake-up.
+    pub fn wake(&self) {
+        self.shared.reader.wake();
+    }
+
     /// Sends up to `count` slots like [`try_send`](Self::try_send), with one claim and one wake-up.
     /// Returns their number, which is less than `count` if the ring is full. A ring that grows
     /// meanwhile takes a claim for each of its arrays.

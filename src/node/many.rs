@@ -7,16 +7,15 @@
 //! Invariants: the accepted commands are a prefix, and exactly these get an answer. The caller's
 //! `AsRef` runs before a run takes anything, so its panic leaves no slot behind.
 
-use storage::entries::{self, MAX_COMMAND_IN_RUN, PACKED_PREFIX};
+use storage::entries::{self, PACKED_PREFIX};
 
 use crate::error::ProposeError;
-use crate::flow::links::rings::{EntryKind, MAX_RUN_BYTES, Proposal, batch_bytes_of_run};
+use crate::flow::links::rings::{EntryKind, Proposal};
 use crate::flow::links::shared::Stop;
 use crate::node::Node;
 use crate::request::completion_queue::QueueId;
 use crate::request::failure::Failure;
 use crate::request::table::Caller;
-use crate::request::table::run::MAX_RUN;
 use crate::request::token::Token;
 
 /// The most commands and runs of one claim. Their addresses and tokens are on the stack.
@@ -135,21 +134,14 @@ impl Node {
         Ok(())
     }
 
-    /// How many of the first commands can be one run. A batch takes a run whole, so that its
-    /// replies follow each other.
+    /// How many of the first commands can be one run.
     fn fitting_run(&self, commands: Tagged<'_>) -> usize {
-        let inner = &*self.inner;
-        let short_bytes = MAX_COMMAND_IN_RUN
-            .min(inner.inline_bytes)
-            .min(inner.max_entry_bytes);
-        // Their headers may take half of a batch.
-        let most = MAX_RUN
-            .min(inner.max_batch_bytes / 2 / batch_bytes_of_run(1, 0))
-            .min(commands.len());
-        let (most_bytes, mut bytes) = (MAX_RUN_BYTES.min(inner.max_batch_bytes / 2), 0);
+        let limits = self.run_limits();
+        let short_bytes = limits.command_bytes.min(self.inner.inline_bytes);
+        let (most, mut bytes) = (limits.count.min(commands.len()), 0);
         let is_beyond = |(_, command): &(u64, &[u8])| {
             bytes += PACKED_PREFIX + command.len();
-            command.len() > short_bytes || bytes > most_bytes
+            command.len() > short_bytes || bytes > limits.bytes
         };
         commands[..most].iter().position(is_beyond).unwrap_or(most)
     }

@@ -2,6 +2,7 @@
 
 // The documentation lists the methods in the order of these modules.
 mod commands;
+pub(crate) mod joint;
 mod many;
 
 pub(crate) mod backup;
@@ -684,6 +685,7 @@ impl Node {
             slot.level = ReadLevel::Confirmation;
             slot.max_wait = u64::MAX;
             slot.token = 0;
+            slot.is_joint = false;
         });
     }
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use ringraft_session::Request;
 
-use crate::flow::links::rings::{EntryKind, Proposal, ProposalKind, ReadLevel};
+use crate::flow::links::rings::{EntryKind, Proposal, ProposalKind, ReadLevel, ReadRequest};
 use crate::flow::links::shared::Stop;
 use crate::flow::links::shared::intake;
 use crate::node::{Consistency, Node};
@@ -14,6 +14,22 @@ use crate::request::failure::Failure;
 use crate::request::table::Caller;
 use crate::request::token::Token;
 use crate::util::clock::micros;
+
+impl Consistency {
+    /// `None` for a read through the log.
+    pub(crate) fn level(self) -> Option<ReadLevel> {
+        Some(match self {
+            Self::Linearizable => ReadLevel::Linearizable,
+            Self::Lease => ReadLevel::Lease,
+            Self::BoundedStaleness { max_age, max_lag } => ReadLevel::BoundedStaleness {
+                max_age_us: micros(max_age),
+                max_lag,
+            },
+            Self::Stale => ReadLevel::Stale,
+            Self::Log => return None,
+        })
+    }
+}
 
 impl Node {
     /// The caller of a request whose answer goes to a completion queue of this node; refuses a
@@ -189,17 +205,10 @@ impl Node {
         query: &[u8],
         consistency: Consistency,
     ) -> Result<Token, Failure> {
-        let level = match consistency {
-            Consistency::Linearizable => ReadLevel::Linearizable,
-            Consistency::Lease => ReadLevel::Lease,
-            Consistency::BoundedStaleness { max_age, max_lag } => ReadLevel::BoundedStaleness {
-                max_age_us: micros(max_age),
-                max_lag,
-            },
-            Consistency::Stale => ReadLevel::Stale,
-            Consistency::Log => return self.submit(EntryKind::Query.into(), caller, query),
-        };
-        self.request_read(caller, query, level)
+        match consistency.level() {
+            Some(level) => self.request_read(caller, query, level),
+            None => self.submit(EntryKind::Query.into(), caller, query),
+        }
     }
 
     pub(super) fn request_read(
@@ -214,16 +223,22 @@ impl Node {
 
     fn try_read(&self, caller: Caller, query: &[u8], level: ReadLevel) -> Result<Token, Failure> {
         let token = self.take(caller, query)?;
-        let sent = self.inner.ingress.read.try_send(|slot| {
-            slot.level = level;
-            slot.max_wait = self.limits.max_lag();
-            slot.token = token.0;
-        });
-        if sent.is_err() {
+        if !self.send_read(token, level, false) {
             return self.busy(token);
         }
         self.answer_if_ended(token);
         Ok(token)
+    }
+
+    /// Writes a read into the ring. `false`: there is no capacity.
+    pub(super) fn send_read(&self, token: Token, level: ReadLevel, is_joint: bool) -> bool {
+        let fill = |slot: &mut ReadRequest| {
+            slot.level = level;
+            slot.max_wait = self.limits.max_lag();
+            slot.token = token.0;
+            slot.is_joint = is_joint;
+        };
+        self.inner.ingress.read.try_send(fill).is_ok()
     }
 
     /// Refuses a request for which there is no capacity, unless it has its answer already.

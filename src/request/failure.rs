@@ -62,14 +62,6 @@ pub(crate) enum Failure {
     NotTransferred(TransferError),
 }
 
-impl Failure {
-    /// Whether a command with this failure may have been applied.
-    #[cold]
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        !ProposeError::from(self.clone()).definitely_not_applied()
-    }
-}
-
 impl From<Failure> for ProposeError {
     fn from(failure: Failure) -> Self {
         match failure {

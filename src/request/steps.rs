@@ -70,6 +70,10 @@ impl Steps {
         (is_new && (!answers || is_awaited)).then_some(Step { next, is_awaited })
     }
 
+    pub(crate) fn are_reads_quick(&self) -> bool {
+        self.latest.load(Ordering::Relaxed) & QUICK_READS != 0
+    }
+
     /// Polls for the answer to one request, if such requests are quick.
     pub(crate) fn poll_for_answer<T>(
         &self,

@@ -83,7 +83,8 @@
 // rules, `snapshot.rs` stores the table in snapshots and checkpoints, and `redo.rs` stores it with
 // each batch. That code is replicated, and must be deterministic. `client/` has the clients, which
 // share only the bytes of `ringraft-session` with it.
-mod client;
+pub(crate) mod client;
+mod long_answers;
 mod redo;
 mod snapshot;
 mod table;

@@ -26,7 +26,8 @@ use std::sync::Arc;
 use ringraft_session::{MAX_WINDOW, SessionLimits};
 
 use super::SessionMetrics;
-use super::table::{LongAnswer, SHORT_BYTES, Stored, Table};
+use super::long_answers::LongAnswer;
+use super::table::{SHORT_BYTES, Stored, Table};
 
 const MAGIC: &[u8; 8] = b"RGSESS01";
 const MAGIC_WITH_KEYS: &[u8; 8] = b"RGSESS02";

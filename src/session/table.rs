@@ -53,7 +53,7 @@
 //! long answers of all sessions are evicted. Their commands stay applied, and a retry gets
 //! `NotKept`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
@@ -61,6 +61,7 @@ use ringraft_session::wire::Claim;
 use ringraft_session::{Answer, MAX_WINDOW, Request, Sequence, SessionLimits};
 
 use super::SessionMetrics;
+use super::long_answers::{LongAnswer, LongAnswers};
 use crate::entry::FROM_OWNER;
 use crate::state_machine::Entry;
 use crate::state_machine::holders::{Holders, Tombstone};
@@ -111,15 +112,6 @@ pub(super) struct Session {
     is_holder: bool,
 }
 
-/// A long answer, with the session and the number whose slot refers to it.
-#[derive(Clone, Debug)]
-pub(super) struct LongAnswer {
-    pub(super) session_index: u32,
-    pub(super) sequence: Sequence,
-    /// Shared with the snapshots that are being written.
-    pub(super) bytes: Arc<[u8]>,
-}
-
 /// The place for the answer to the command that is being applied. It is valid until the table
 /// admits another entry.
 #[derive(Clone, Copy, Debug)]
@@ -159,11 +151,7 @@ pub(super) struct Table {
     oldest: u32,
     /// The most recently used session.
     newest: u32,
-    /// The long answers of all sessions, by the index of their command's entry, and so oldest
-    /// first.
-    long: BTreeMap<Index, LongAnswer>,
-    /// The total length of the answers in `long`.
-    long_bytes: u64,
+    long: LongAnswers,
     /// The ids of the sessions that have ended, until the wrapped machine is told about them.
     pub(super) ended: Vec<u64>,
     /// The number of sessions that were opened since the group's bootstrap.
@@ -209,8 +197,7 @@ impl Table {
             by_id: HashMap::default(),
             oldest: NONE,
             newest: NONE,
-            long: BTreeMap::new(),
-            long_bytes: 0,
+            long: LongAnswers::default(),
             ended: Vec::new(),
             opened: 0,
             evicted: 0,
@@ -444,7 +431,7 @@ impl Table {
                 Ok(None)
             }
             Stored::Long(at) => {
-                reply.extend_from_slice(&self.long[&at].bytes);
+                reply.extend_from_slice(self.long.of(at));
                 Answer::finish_applied(reply);
                 Ok(None)
             }
@@ -700,7 +687,7 @@ impl Table {
         let answers = session.stored_answers().map(|(sequence, answer)| {
             let answer = match answer {
                 Stored::Short { len, bytes } => Some(bytes[..len as usize].into()),
-                Stored::Long(at) => Some(self.long[&at].bytes.clone()),
+                Stored::Long(at) => Some(self.long.of(at).clone()),
                 Stored::NotApplied | Stored::Evicted => None,
             };
             (sequence, answer)
@@ -772,25 +759,22 @@ impl Table {
 
     /// Frees the long answer that `answer` refers to, if there is one.
     fn drop_long(&mut self, answer: Stored) {
-        if let Stored::Long(at) = answer
-            && let Some(long) = self.long.remove(&at)
-        {
-            self.long_bytes -= long.bytes.len() as u64;
+        if let Stored::Long(at) = answer {
+            self.long.remove(at);
         }
     }
 
+    /// `index` is higher than that of all earlier answers.
     pub(super) fn add_long(&mut self, index: Index, long: LongAnswer) {
-        self.long_bytes += long.bytes.len() as u64;
-        self.long.insert(index, long);
+        self.long.push(index, long);
     }
 
     /// Evicts long answers, oldest first, until the rest fit into `kept_bytes`. Their commands stay
     /// marked as applied.
     fn evict_long_answers(&mut self) {
-        while self.long_bytes > self.limits.kept_bytes
-            && let Some((index, long)) = self.long.pop_first()
+        while self.long.bytes() > self.limits.kept_bytes
+            && let Some((index, long)) = self.long.pop_oldest()
         {
-            self.long_bytes -= long.bytes.len() as u64;
             let session = &mut self.sessions[long.session_index as usize];
             debug_assert_eq!(session.answer(long.sequence), Stored::Long(index));
             session.put(long.sequence, Stored::Evicted);
@@ -846,7 +830,7 @@ impl Table {
         assert_eq!(older, self.newest, "the end of the list");
         assert_eq!(count, self.by_id.len(), "linked and indexed sessions");
         assert_eq!(count + self.free.len(), self.sessions.len(), "all places");
-        for (&index, long) in &self.long {
+        for (index, long) in self.long.iter() {
             let session = &self.sessions[long.session_index as usize];
             assert_eq!(session.answer(long.sequence), Stored::Long(index));
             assert!(
@@ -869,11 +853,11 @@ impl Table {
     }
 
     /// Long answers, oldest first, with the ids of their sessions.
-    pub(super) fn long(&self) -> impl ExactSizeIterator<Item = (Index, u64, &LongAnswer)> {
+    pub(super) fn long(&self) -> impl Iterator<Item = (Index, u64, &LongAnswer)> {
         let id = |long: &LongAnswer| self.sessions[long.session_index as usize].id;
         self.long
             .iter()
-            .map(move |(&index, long)| (index, id(long), long))
+            .map(move |(index, long)| (index, id(long), long))
     }
 
     pub(super) fn session_mut(&mut self, session_index: u32) -> &mut Session {
@@ -896,7 +880,7 @@ impl Table {
             self.opened,
             self.evicted,
             self.by_id.len() as u64,
-            self.long_bytes,
+            self.long.bytes(),
         ];
         let mut hasher = IdHasher(seed);
         hasher.write(&limits);
@@ -915,7 +899,7 @@ impl Table {
     pub(super) fn publish(&self) {
         self.metrics.set(
             self.by_id.len() as u64,
-            self.long_bytes,
+            self.long.bytes(),
             self.opened,
             self.evicted,
         );

@@ -162,6 +162,26 @@ fn the_last_commands_of_a_paced_load_wait_only_for_the_interval() {
 }
 
 #[test]
+fn a_follower_under_load_paces_its_forwards_and_sends_the_last_ones() {
+    let (mut cluster, _, follower) = cluster();
+    let node = cluster.node(follower);
+    write(&mut cluster, &node, b"x");
+    let mut queue = node.completion_queue(|| ()).unwrap();
+    let (mut sent, mut paced) = (0, 0);
+    while paced < 20 {
+        assert!(sent < 10_000, "the follower does not pace");
+        sent += node.propose_many_to(queue.id(), &[(0, b"x"); 10]).unwrap();
+        cluster.run_for(Duration::from_micros(20));
+        paced += u32::from(!node.shared().requests.intake.is_open());
+    }
+    cluster.run_for(Duration::from_millis(10));
+    assert_eq!(
+        queue.drain(usize::MAX, |it| assert!(it.result.is_ok())),
+        sent
+    );
+}
+
+#[test]
 fn a_leader_on_a_busy_host_begins_fewer_batches_before_a_commit() {
     let batches = |pass_us| {
         let (mut cluster, leader, follower) = cluster();

@@ -16,6 +16,7 @@ use storage::simulated::memory::Loss;
 
 use crate::builder::{Builder, Group};
 use crate::error::ChangeError;
+use crate::flow::links::shared::Stop;
 use crate::node::Node;
 use crate::request::own_thread::{Current, Entered};
 use crate::sim::MAX_GROUPS;
@@ -488,11 +489,18 @@ impl TestCluster {
 
     fn end(&mut self, id: NodeId, how: ProcessEnd) {
         let at = self.replica(id);
+        let nodes = self.world.nodes.on_host(at.host).iter();
+        let ended =
+            Vec::from_iter(nodes.filter_map(|it| Some(it.process.as_ref()?.shared.clone())));
         sound(self.world.end_host(at.host, how));
         for at in self.world.nodes.replicas(at.host) {
             self.world.nodes[at].start_us = u64::MAX;
         }
         self.tasks.end_host(at.host);
+        // The test may keep a subscription of the node, which would wait forever.
+        for shared in ended {
+            shared.request_stop(Stop::Now);
+        }
     }
 
     /// Starts a node again, with what its disk has and with the release that it had. Time passes

@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
-/// Most requests are shorter.
-const INLINE_BYTES: usize = 64;
+use crate::util::inline_bytes::InlineBytes;
+
 /// A thread keeps no longer buffer after a long request.
 const KEPT_BYTES: usize = 256 << 10;
 
@@ -37,32 +37,12 @@ pub(super) fn with_buffer<T>(run: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     result
 }
 
-/// The bytes of a request.
-pub(super) enum Encoded {
-    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
-    Long(Vec<u8>),
-}
-
-impl Encoded {
-    /// Copies the buffer, or takes it if the thread would not keep it.
-    #[inline]
-    pub(super) fn new(buffer: &mut Vec<u8>) -> Self {
-        if buffer.len() <= INLINE_BYTES {
-            let (len, mut bytes) = (buffer.len() as u8, [0; INLINE_BYTES]);
-            bytes[..buffer.len()].copy_from_slice(buffer);
-            Self::Inline { len, bytes }
-        } else if buffer.capacity() <= KEPT_BYTES {
-            Self::Long(buffer.clone())
-        } else {
-            Self::Long(std::mem::take(buffer))
-        }
-    }
-
-    #[inline]
-    pub(super) fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
-            Self::Long(bytes) => bytes,
-        }
+/// Copies a buffer of [`with_buffer`], or takes it if the thread would not keep it.
+#[inline]
+pub(super) fn keep(buffer: &mut Vec<u8>) -> InlineBytes {
+    if buffer.capacity() <= KEPT_BYTES {
+        buffer[..].into()
+    } else {
+        InlineBytes::Long(std::mem::take(buffer))
     }
 }

@@ -16,13 +16,14 @@ use crate::state_machine::Filter;
 use crate::typed::admission::Admission;
 use crate::typed::app::App;
 use crate::typed::blocking::on_thread;
-use crate::typed::buffer::{Encoded, with_buffer};
+use crate::typed::buffer::{keep, with_buffer};
 use crate::typed::error::Error;
 use crate::typed::format::decode;
 use crate::typed::machine::machine;
 use crate::typed::request::{client_command, client_query};
 use crate::typed::watch::Watch;
 use crate::types::Index;
+use crate::util::inline_bytes::InlineBytes;
 
 /// An [`App`] on one node: cheap to clone, `Send` and `Sync`. Clones share a
 /// [session](Node::session). Its futures run on any runtime.
@@ -38,7 +39,7 @@ pub struct Replica<A> {
 
 /// A command on its way to the session.
 enum Prepared {
-    Ready(Encoded),
+    Ready(InlineBytes),
     /// The request of a command that is not in force as far as this node has applied the log.
     Early(Vec<u8>),
 }
@@ -105,7 +106,9 @@ impl<A: App> Replica<A> {
                 prepared = Box::pin(self.seal_when_caught_up(request)).await;
             }
             match &prepared {
-                Ok(Prepared::Ready(command)) => typed(self.session.propose(command.bytes()).await),
+                Ok(Prepared::Ready(command)) => {
+                    typed(self.session.propose_inline(command.bytes()).await)
+                }
                 Ok(Prepared::Early(_)) => unreachable!("the second try is the last one"),
                 Err(error) => Err(error.clone()),
             }
@@ -115,10 +118,10 @@ impl<A: App> Replica<A> {
     #[inline]
     fn prepare(&self, command: &A::Command) -> Result<Prepared, Error> {
         let Some(admission) = &self.admission else {
-            return client_command::<A>(command).map(|it| Prepared::Ready(Encoded::Long(it)));
+            return client_command::<A>(command).map(|it| Prepared::Ready(InlineBytes::Long(it)));
         };
         with_buffer(|sealed| match admission.seal(command, 0, sealed) {
-            Ok(()) => Ok(Prepared::Ready(Encoded::new(sealed))),
+            Ok(()) => Ok(Prepared::Ready(keep(sealed))),
             Err(Error::NotInForce(_)) => client_command::<A>(command).map(Prepared::Early),
             Err(error) => Err(error),
         })
@@ -140,7 +143,7 @@ impl<A: App> Replica<A> {
         }
         let mut sealed = Vec::new();
         (admission.seal_request(request, &mut sealed)).map_err(|refusal| refusal.error)?;
-        Ok(Prepared::Ready(Encoded::Long(sealed)))
+        Ok(Prepared::Ready(InlineBytes::Long(sealed)))
     }
 
     /// Answers a query from this node's state, once that has what `consistency` requires.
@@ -172,12 +175,12 @@ impl<A: App> Replica<A> {
             .ok_or_else(other_type)?
             .views
             .ticket();
-        let reply = self
+        let (index, _) = self
             .session
             .read_framed(&ticket.query(), consistency)
             .await?;
         Ok(Reply {
-            index: reply.index,
+            index,
             value: ticket.take().ok_or_else(other_type)?,
         })
     }
@@ -239,13 +242,11 @@ impl<A: App> Replica<A> {
 
 #[inline]
 fn typed<T: DeserializeOwned>(
-    reply: Result<crate::request::token::Reply, SessionError>,
+    reply: Result<(Index, InlineBytes), SessionError>,
 ) -> Result<Reply<T>, Error> {
-    let reply = reply?;
-    Ok(Reply {
-        index: reply.index,
-        value: decode(&reply.bytes)?,
-    })
+    let (index, bytes) = reply?;
+    let value = decode(bytes.bytes())?;
+    Ok(Reply { index, value })
 }
 
 impl<A> Clone for Replica<A> {

@@ -8,13 +8,14 @@ use serde::de::DeserializeOwned;
 
 use crate::session::Request;
 use crate::typed::app::{App, DERIVED};
-use crate::typed::buffer::{Encoded, with_buffer};
+use crate::typed::buffer::{keep, with_buffer};
 use crate::typed::error::Error;
 use crate::typed::format::{
     CLIENT_COMMAND, CLIENT_QUERY, COMMAND, MALFORMED_COMMAND, MESSAGE, RECORD, SEALED_COMMAND,
     put_refusal, shortened,
 };
 use crate::typed::msgpack::{self, MAX_DEPTH, SomeNil};
+use crate::util::inline_bytes::InlineBytes;
 
 /// Returns the bytes of a command, for a [`TestLog`](crate::machine::TestLog) or for a protocol of
 /// your own. A [`Client`](super::Client) needs no bytes, and learns the reason of a refusal.
@@ -46,13 +47,16 @@ pub(super) fn client_command<A: App>(command: &A::Command) -> Result<Vec<u8>, Er
 
 /// With `is_framed`, the query has the header for `Sessions`, which saves the session a copy.
 #[inline]
-pub(super) fn client_query<A: App>(query: &A::Query, is_framed: bool) -> Result<Encoded, Error> {
+pub(super) fn client_query<A: App>(
+    query: &A::Query,
+    is_framed: bool,
+) -> Result<InlineBytes, Error> {
     let [low, high] = A::VERSION.to_le_bytes();
     let head = [Request::PLAIN_HEADER, CLIENT_QUERY, low, high];
     with_buffer(|bytes| {
         bytes.extend_from_slice(&head[usize::from(!is_framed)..]);
         msgpack::encode(bytes, query, MAX_DEPTH, SomeNil::Mark).map_err(Error::encode)?;
-        Ok(Encoded::new(bytes))
+        Ok(keep(bytes))
     })
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod counts;
+pub(crate) mod inline_bytes;
 pub(crate) mod job_thread;
 pub(crate) mod lazy_queue;
 pub(crate) mod memory_limit;

@@ -20,6 +20,8 @@
 //! | the journal's state; io_uring's completions | a log is truncated or closed, or sets its flag "needs the journal" | that turn may wait for the disk anyway, or the step happens once for each log |
 //! | the queue of the flush threads | any flush, but only without io_uring | the threads sleep on it; it is held only to move a request |
 //! | a ring's slots | the ring grows or shrinks | that step allocates memory anyway |
+//! | the runs of a shared session | the reply stage hands out their answers | only that stage waits, which runs the program's wakers anyway |
+//! | the shared reader of a replica's watches | the apply stage has applied a batch while a watch waits | the lock is held only to move a position or a reference |
 //! | snapshots, events, messages between members, tasks that wait for capacity | the embedder or the group uses them | no command passes them unless the node is `Busy`; each is held for one copy |
 
 use std::fmt;

@@ -1,9 +1,12 @@
-//! The memory that a typed service takes for a snapshot, and for a malformed message.
+//! The memory that a typed service takes for a request, for a snapshot, and for a malformed
+//! message.
 
-use ringraft::StateMachine;
+use benches::{Shape, Tally, TaskLoad, TypedCall};
 use ringraft::machine::TestLog;
-use ringraft::typed::{App, Context, Machine, decode, encode_command};
-use test_support::allocator::{allocations_of_thread, peak_of};
+use ringraft::options::Flush;
+use ringraft::typed::{App, Context, Machine, decode, encode_command, machine};
+use ringraft::{Consistency, StateMachine};
+use test_support::allocator::{allocations, allocations_of_thread, peak_of};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Counters {
@@ -31,6 +34,31 @@ fn a_message_that_claims_more_items_than_it_has_allocates_nothing_for_them() {
     let claim = b"\x01\xdf\x00\x10\x00\x00";
     let (decoded, bytes) = peak_of(|| decode::<imbl::OrdMap<String, i64>>(claim));
     assert!(decoded.is_err() && bytes < 1 << 20, "{bytes} bytes");
+}
+
+/// The state machine decodes a text on each of three nodes, and the proposer once more.
+#[test]
+fn a_command_of_a_replica_allocates_only_for_its_own_fields() {
+    const REQUESTS: u64 = 10_000;
+    let _alone = super::ALONE.lock();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let shape = Shape {
+        flush: Flush::Never,
+        ..Shape::default()
+    };
+    let cluster = shape.start_with(dir.path(), || machine(Tally::default()));
+    let read = TypedCall::Read(Consistency::Linearizable);
+    for (call, texts) in [(TypedCall::Propose, 4), (read, 1)] {
+        let load = TaskLoad::typed(cluster.leader(), 64, 16).calling(call);
+        let round = |_| {
+            let before = allocations();
+            assert_eq!(load.run_commands(REQUESTS).writes.failed, 0);
+            (allocations() - before) as f64 / REQUESTS as f64
+        };
+        // Buffers grow in the first rounds, and each round starts a runtime.
+        let mut rounds = (0..50).map(round);
+        assert!(rounds.any(|each| each < f64::from(texts) + 0.1));
+    }
 }
 
 #[test]

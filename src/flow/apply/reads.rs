@@ -1,6 +1,7 @@
 //! Answers reads whose index is applied: by a query of the state machine, or with a guard under
 //! which the caller reads by itself (`views.rs`).
 
+use storage::entries;
 use storage::log_limiter::LogLimiter;
 
 use crate::flow::apply::held_replies::KEEP_REPLY_BYTES;
@@ -60,15 +61,20 @@ impl Reads {
         let (mut work, applied, begin_us) = (0, state.applied(), shared.clock.now_us());
         let mut query = std::mem::take(&mut self.query);
         shared.apply.set_querying(state.writer(), true);
-        for _ in 0..READS_A_TURN {
-            let Some(due) = self.waiting.pop_due(applied) else {
-                break;
-            };
+        while work < READS_A_TURN
+            && let Some(due) = self.waiting.pop_due(applied)
+        {
             work += 1;
-            let token = Token(due.token);
+            let (table, token) = (&shared.requests.table, Token(due.token));
             if !due.is_query {
-                shared.requests.table.complete(token, Ok(applied), &[]);
-            } else if shared.requests.table.take_query(token, &mut query) {
+                table.complete(token, Ok(applied), &[]);
+            } else if table.take_joint_queries(token, &mut query) {
+                let queries = entries::unpack(&query).take_while(|_| table.is_open(token));
+                for (position, query) in queries.enumerate() {
+                    self.query(shared, state, state.contained(), token.at(position), query);
+                    work += 1;
+                }
+            } else if table.take_query(token, &mut query) {
                 self.answer(shared, state, state.contained(), token, &query);
             }
         }
@@ -79,9 +85,6 @@ impl Reads {
     }
 
     /// Answers one read as of `index`. The view of the state has to be published.
-    ///
-    /// A panic ends this request only: a query changes nothing that is replicated, and a state
-    /// machine that finds its own caches or locks broken panics in `apply`, which stops the group.
     pub(super) fn answer(
         &mut self,
         shared: &Shared,
@@ -94,14 +97,28 @@ impl Reads {
         match table.wants_guard(token) {
             // Not `index`, which may lie beyond the next snapshot to restore.
             Some(true) => table.complete(token, Ok(state.applied()), &[]),
-            Some(false) => match state.query(query) {
-                Ok(reply) => table.complete(token, Ok(index), reply),
-                Err(panic) => {
-                    self.log_panic(shared, index, text(&*panic));
-                    table.complete(token, Err(Failure::QueryPanicked), &[]);
-                }
-            },
+            Some(false) => self.query(shared, state, index, token, query),
             None => {}
+        }
+    }
+
+    /// A panic ends this request only: a query changes nothing that is replicated, and a state
+    /// machine that finds its own caches or locks broken panics in `apply`, which stops the group.
+    fn query(
+        &mut self,
+        shared: &Shared,
+        state: &mut State,
+        index: Index,
+        token: Token,
+        query: &[u8],
+    ) {
+        let table = &shared.requests.table;
+        match state.query(query) {
+            Ok(reply) => table.complete(token, Ok(index), reply),
+            Err(panic) => {
+                self.log_panic(shared, index, text(&*panic));
+                table.complete(token, Err(Failure::QueryPanicked), &[]);
+            }
         }
     }
 

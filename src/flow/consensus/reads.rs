@@ -2,7 +2,8 @@
 //! *confirmation* is the ReadIndex exchange with a quorum (`raft/read.rs`).
 //!
 //! Invariant: a read's index is determined, and the clock is read, after the read has left its
-//! ring. The simulator's check "linearizability" covers this invariant.
+//! ring, and after a joint request is sealed. The simulator's check "linearizability" covers this
+//! invariant.
 
 use ringbuf::{Receiver, Take};
 
@@ -124,6 +125,12 @@ impl Engine {
         let waited = self.reads.unconfirmed.len();
         let mut wants_confirmation = false;
         let taken = ring.drain_while(8 * TURN, |slot| {
+            let table = &self.shared.requests.table;
+            if slot.is_joint && table.seal_joint_reads(Token(slot.token)).is_err() {
+                // The task that is adding its query may wait for this core.
+                std::thread::yield_now();
+                return Take::Stop;
+            }
             let committed = self.publisher.committed();
             match slot.level {
                 _ if self.refuses_to_wait(slot.token, committed, slot.max_wait) => {}

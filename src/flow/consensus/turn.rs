@@ -188,7 +188,7 @@ impl Consensus {
     fn can_end_pacing_wait(&self) -> bool {
         let engine = &self.engine;
         engine.pacer.is_waiting()
-            && (engine.shared.requests.intake.is_open() || !engine.keeps_leading())
+            && (engine.shared.requests.intake.is_open() || !engine.keeps_pacing())
     }
 
     fn end_pacing_wait(&mut self, now_us: u64) -> usize {
@@ -196,7 +196,7 @@ impl Consensus {
         let has_ended = engine.pacer.is_waiting()
             && (engine.pacer).end_wait(
                 now_us,
-                !engine.keeps_leading(),
+                !engine.keeps_pacing(),
                 &engine.shared.requests.intake,
                 || engine.shared.clock.is_stall_of_quota(),
             );

@@ -27,7 +27,7 @@ use crossbeam_utils::CachePadded;
 use crate::request::failure::Failure;
 use crate::request::sinks::SinkId;
 use crate::request::slots::{BITS, low_bits};
-use crate::request::table::{Caller, DONE, FILLING, FREE, FoundSlot, OPEN, Slot, Table};
+use crate::request::table::{Caller, DONE, FILLING, FREE, FoundSlot, JOINT, OPEN, Slot, Table};
 use crate::request::token::{SLOT_BITS, Token};
 use crate::types::Index;
 use crate::util::sync::{AtomicU64, Ordering, spin_loop};
@@ -127,6 +127,9 @@ impl<'a> Replies<'a> {
         let count = found.slot.count.load(Ordering::Acquire);
         if count == 1 {
             return self.table.complete_single(found, token, outcome, reply);
+        }
+        if count == JOINT {
+            return self.table.complete_in_joint(&found, token, outcome, reply);
         }
         // The count is that of the token's run if that is still open.
         let first = Token::of(found.slot.state.load(Ordering::Acquire), token.slot());

@@ -1,4 +1,4 @@
-//! Background tasks of a session, which need no thread and no async runtime.
+//! Background tasks of sessions and watches, which need no thread and no async runtime.
 //!
 //! A *task* is a future whose waker polls it at once, on the thread that calls the waker. That
 //! thread is the one that starts the task, and later mostly the reply stage of a node, which wakes
@@ -19,13 +19,12 @@ use std::task::{Context, Wake, Waker};
 use storage::lock::Mutex;
 
 use crate::request::own_thread;
-use crate::session::client::signal::Signal;
 
 /// The handle of a task. Dropping the handle cancels the task.
 ///
 /// The drop waits for a poll that is running on another thread, so the task sends no request after
 /// the drop has returned.
-pub(super) struct Background(Arc<Task>);
+pub(crate) struct Background(Arc<Task>);
 
 /// The future of a task. Its result is ignored: the `Option` only lets the future end with `?`.
 type Work = Pin<Box<dyn Future<Output = Option<()>> + Send>>;
@@ -53,26 +52,9 @@ pub(super) fn start_on_wake(work: impl Future<Output = Option<()>> + Send + 'sta
     Task::new(work).into()
 }
 
-/// Runs `work` as a task, and returns its result. After the first poll of the returned future,
-/// `work` goes on whether or not that future is polled again. Dropping that future cancels `work`.
-pub(super) async fn outcome_in_background<T: Send + 'static>(
-    work: impl Future<Output = T> + Send + 'static,
-) -> T {
-    let shared = Arc::new((Mutex::new(None), Signal::default()));
-    let of_task = shared.clone();
-    let _task = Background::start(async move {
-        let outcome = work.await;
-        *of_task.0.lock() = Some(outcome);
-        of_task.1.notify();
-        None
-    });
-    let (outcome, ended) = &*shared;
-    ended.until(|| outcome.lock().take()).await
-}
-
 impl Background {
     /// Starts a task that runs `work`. The first poll happens within this call.
-    pub(super) fn start(work: impl Future<Output = Option<()>> + Send + 'static) -> Self {
+    pub(crate) fn start(work: impl Future<Output = Option<()>> + Send + 'static) -> Self {
         Self(Task::start(work))
     }
 }

@@ -21,26 +21,25 @@
 //! # The way of a command
 //!
 //! ```text
-//! Replica::propose               src/typed     encodes a typed command
+//! Replica::propose               src/typed      encodes a typed command
 //!   ▼
-//! SharedSession::propose         shared.rs     sets the command's deadline
-//!   │ 1. Opener::id              opener.rs     gets the session's id, or opens a session
-//!   │ 2. Window::try_take        window.rs     takes a permit for the next number
-//!   │    if full: Timer::queue   timer.rs      waits in line, and arms the reaper
-//!   │ 3. Numbered::propose_on    shared.rs     adds the header: session, number, acked_below
+//! SharedSession::propose         shared.rs      sets the command's deadline
+//!   │ 1. Opener::id              opener.rs      gets the session's id, or opens a session
+//!   │ 2. Window::take            window.rs      takes the next number
+//!   │    if full: Queue::push    queue.rs       waits in line; the timer sends the command
+//!   │ 3. Run::join               run.rs         joins the commands that the node has not taken yet
+//!   │    or else: Run::send      run.rs         begins a run, and sends it at once
 //!   ▼
-//! Node::propose                  src/node      the first attempt enters the pipeline
-//!   │ 4. InFlight::begin         in_flight.rs  records the attempt for timer and reaper
-//!   │ 5. Timer::outcome          timer.rs      waits until the command is answered or late
+//! Node::submit_joint             src/node       the first attempt enters the pipeline
 //!   │
-//!   ├─ if failed or late:
-//!   │    Requester::retry        requester.rs  in a background task: probes, and repeats
-//!   │                                          Node::propose on the nodes in turn
+//!   ├─ if late: probe            timer.rs       finds out whether the run is slow or lost
+//!   ├─ if failed or lost:
+//!   │    Retry::run              retry.rs       repeats Node::propose on the nodes in turn
 //!   ▼
-//! the caller has the outcome     window.rs     the dropped permit finishes the number
+//! State::take_answers            run.rs         on the reply stage: finishes the number, and
+//!                                               wakes the caller
 //! ```
 //!
-//! A command that finds a free number and is answered in time takes no lock in this folder.
 //! [`Session::propose`] is simpler: it has one command in flight, takes its number from a
 //! `SequenceTracker`, and calls `Requester::retry` on the caller's thread.
 //!
@@ -50,10 +49,13 @@
 //! |---|---|
 //! | `shared.rs` | `SharedSession`, and the rule for when a command may take a new number |
 //! | `opener.rs` | opens the session of a `SharedSession`, and a new one after it has ended or was idle |
-//! | `window.rs` | hands out sequence numbers, and queues the futures that find none free |
-//! | `in_flight.rs` | records how far each command has got |
-//! | `timer.rs` | the one timer task: wakes late commands, and calls the reaper |
-//! | `reaper.rs` | releases the numbers of futures that are not polled |
+//! | `dispatcher.rs` | puts each command and read into a run |
+//! | `run.rs`, `call.rs` | a run, and the state of each command or read in it |
+//! | `pool.rs` | the runs in flight, and those that can be used again |
+//! | `window.rs`, `queue.rs` | hands out sequence numbers; the commands that find none free |
+//! | `timer.rs` | the one timer task: probes late runs, and serves the queue |
+//! | `retry.rs` | repeats a command whose run has failed |
+//! | `context.rs` | the state that these files share |
 //! | `blocking.rs` | `Session` |
 //! | `requester.rs` | retries and probes, for both clients |
 //! | `keeper.rs` | keep-alives, and the close of a session in the background |
@@ -62,15 +64,20 @@
 //! | `wait.rs`, `time.rs` | blocking and async waits; deadlines and backoff |
 //! | `background.rs`, `signal.rs` | an executor without a thread; a condition variable for tasks |
 
-mod background;
+pub(crate) mod background;
 mod blocking;
+mod call;
+mod context;
+mod dispatcher;
 mod error;
-mod in_flight;
 mod keeper;
 mod lease;
 mod opener;
-mod reaper;
+mod pool;
+mod queue;
 mod requester;
+mod retry;
+mod run;
 mod shared;
 mod signal;
 mod time;

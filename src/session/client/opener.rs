@@ -29,13 +29,13 @@ use crate::error::ProposeError;
 use crate::node::Node;
 use crate::session::client::background::run_in_background;
 use crate::session::client::error::SessionError;
-use crate::session::client::in_flight::InFlight;
 use crate::session::client::keeper::{Closing, Keeper, Reopens, close_in_background};
 use crate::session::client::lease::SessionLease;
 use crate::session::client::requester::Requester;
 use crate::session::client::signal::Signal;
 use crate::session::client::time::Deadline;
 use crate::session::client::wait::Await;
+use crate::session::client::window::Window;
 
 pub(super) struct Opener {
     /// The id of the current session, or 0. Commands read it without the lock.
@@ -69,19 +69,19 @@ struct State {
     openings: u64,
     /// The error of the opening that has ended last, if it has failed.
     error: Option<SessionError>,
-    /// The client's commands. Set before the first of them takes a number.
-    in_flight: Option<Arc<InFlight>>,
+    /// Set before the first command takes a number.
+    window: Option<Arc<Window>>,
     /// The last session whose id the program has asked for. The program may tie a lock to that id.
     named: u64,
 }
 
 impl State {
     fn idle_at(&self) -> Option<Sequence> {
-        let Some(in_flight) = &self.in_flight else {
+        let Some(window) = &self.window else {
             return Some(1);
         };
-        let acked_below = in_flight.window.acked_below();
-        (in_flight.window.next() == acked_below).then_some(acked_below)
+        let acked_below = window.acked_below();
+        (window.next() == acked_below).then_some(acked_below)
     }
 }
 
@@ -118,8 +118,8 @@ impl Opener {
         !self.closes_idle || self.id() == session
     }
 
-    pub(super) fn set_in_flight(&self, in_flight: Arc<InFlight>) {
-        self.state.lock().in_flight = Some(in_flight);
+    pub(super) fn set_window(&self, window: Arc<Window>) {
+        self.state.lock().window = Some(window);
     }
 
     pub(super) fn window(&self) -> u32 {

@@ -66,10 +66,9 @@ pub(super) struct Requester<W> {
     pub(super) longest_probe_interval: Duration,
     /// The request is a keep-alive or a close. These bypass overload control.
     is_keep_alive: bool,
-    /// An attempt that the caller has already made on the current node, and that has failed or is
-    /// late. The requester takes it in place of its own first attempt, and probes a late one at
-    /// once.
-    pub(super) first_attempt: Option<Result<Pending, ProposeError>>,
+    /// The error of an attempt that the caller has already made on the current node. The requester
+    /// takes it in place of its own first attempt.
+    pub(super) first_error: Option<ProposeError>,
     wait: W,
 }
 
@@ -80,7 +79,7 @@ pub(super) fn probe_interval(node: &Node, timeout: Duration) -> Duration {
 }
 
 /// Replaces the contents of `bytes` by the header of a numbered command, followed by `command`.
-pub(super) fn encode_command(
+fn encode_command(
     bytes: &mut Vec<u8>,
     session: u64,
     (sequence, acked_below): (Sequence, Sequence),
@@ -94,6 +93,11 @@ pub(super) fn encode_command(
     };
     header.encode(bytes);
     bytes.extend_from_slice(command);
+}
+
+/// Returns `query` behind the header for `Sessions`.
+pub(super) fn framed(query: &[u8]) -> Vec<u8> {
+    [&[Request::PLAIN_HEADER], query].concat()
 }
 
 /// Proposes `request` on `node`. With a `term`, only the leader of that term may append it.
@@ -133,13 +137,23 @@ impl Answered {
                 reply.bytes.truncate(answer.len());
                 Ok(reply)
             }
-            Answer::NotKept => Err(SessionError::NotKept),
-            Answer::Expired | Answer::NotOwner => Err(SessionError::Expired { in_doubt }),
-            other => {
-                let request = format!("command {sequence} of session {session}");
-                Err(unexpected(other, &request))
-            }
+            other => Err(refusal(other, in_doubt, session, sequence)),
         }
+    }
+}
+
+/// Returns the error that an answer without a reply stands for.
+#[cold]
+pub(super) fn refusal(
+    answer: Answer<'_>,
+    in_doubt: bool,
+    session: u64,
+    sequence: Sequence,
+) -> SessionError {
+    match answer {
+        Answer::NotKept => SessionError::NotKept,
+        Answer::Expired | Answer::NotOwner => SessionError::Expired { in_doubt },
+        other => unexpected(other, &format!("command {sequence} of session {session}")),
     }
 }
 
@@ -155,7 +169,7 @@ impl<W: Wait> Requester<W> {
             term: None,
             longest_probe_interval: Duration::MAX,
             is_keep_alive: false,
-            first_attempt: None,
+            first_error: None,
             wait: W::default(),
         }
     }
@@ -238,20 +252,21 @@ impl<W: Wait> Requester<W> {
         query: &[u8],
         consistency: Consistency,
     ) -> Result<Reply, SessionError> {
-        let mut request = Vec::with_capacity(1 + query.len());
-        Request::Plain.encode(&mut request);
-        request.extend_from_slice(query);
-        self.read_framed(&request, consistency).await
+        let deadline = Deadline::after(&self.nodes, self.timeout);
+        (self.read_framed(&framed(query), consistency, deadline, None)).await
     }
 
-    /// Like [`read`](Self::read), for a query that begins with its header.
+    /// Like [`read`](Self::read), for a query that begins with its header. `first_error` is that of
+    /// an attempt which the caller has already made on the current node.
     pub(super) async fn read_framed(
         &self,
         request: &[u8],
         consistency: Consistency,
+        deadline: Deadline,
+        first_error: Option<ReadError>,
     ) -> Result<Reply, SessionError> {
         let mut reply = self
-            .retry_read(request, consistency)
+            .retry_read(request, consistency, deadline, first_error)
             .await
             .map_err(|error| SessionError::Read(error).on(&self.nodes))?;
         match Answer::decode(&reply.bytes) {
@@ -267,17 +282,22 @@ impl<W: Wait> Requester<W> {
         &self,
         request: &[u8],
         consistency: Consistency,
+        deadline: Deadline,
+        mut first_error: Option<ReadError>,
     ) -> Result<Reply, ReadError> {
         if self.nodes.iter().any(|node| self.wait.would_deadlock(node)) {
             return Err(ReadError::WouldDeadlock);
         }
-        let deadline = Deadline::after(&self.nodes, self.timeout);
         let mut backoff = Backoff::new();
         let mut stopped = 0;
         for (at, node) in self.nodes.iter().enumerate().cycle().skip(self.at()) {
             let share = self.timeout / self.nodes.len() as u32;
             let attempt = node.with_attempt_timeout(share.min(deadline.left(&self.nodes)));
-            let error = match async { W::read(attempt.read(request, consistency)?).await }.await {
+            let outcome = match first_error.take() {
+                Some(error) => Err(error),
+                None => async { W::read(attempt.read(request, consistency)?).await }.await,
+            };
+            let error = match outcome {
                 Ok(reply) => {
                     self.at.store(at, Ordering::Relaxed);
                     return Ok(reply);
@@ -362,22 +382,20 @@ impl<W: Wait> Requester<W> {
         // The owner of a `Session` may have shortened or emptied the list of nodes.
         let node = self.nodes.get(self.at()).ok_or(ProposeError::Stopped)?;
         let interval = probe_interval(node, self.timeout).min(self.longest_probe_interval);
-        let (mut pending, mut wait) = match self.first_attempt.take() {
-            Some(late) => (late?, Duration::ZERO),
-            None => {
-                let attempt = node.with_attempt_timeout(deadline.left(&self.nodes));
-                if self.is_keep_alive {
-                    (attempt.keep_alive(&self.bytes)?, interval)
-                } else {
-                    (propose(&attempt, self.term, &self.bytes)?, interval)
-                }
-            }
+        if let Some(error) = self.first_error.take() {
+            return Err(error);
+        }
+        let attempt = node.with_attempt_timeout(deadline.left(&self.nodes));
+        let mut pending = if self.is_keep_alive {
+            attempt.keep_alive(&self.bytes)?
+        } else {
+            propose(&attempt, self.term, &self.bytes)?
         };
         let mut probes = Vec::new();
         loop {
             match self
                 .wait
-                .outcome(node, pending, wait.min(deadline.left(&self.nodes)))
+                .outcome(node, pending, interval.min(deadline.left(&self.nodes)))
                 .await
             {
                 Ok(outcome) => return outcome,
@@ -386,7 +404,6 @@ impl<W: Wait> Requester<W> {
                 }
                 Err(unanswered) => pending = unanswered,
             }
-            wait = interval;
             let faster = self.probe(&mut probes, deadline.left(&self.nodes));
             if let Some(reply) = late_reply(overtaken) {
                 return Ok(reply);
@@ -401,7 +418,11 @@ impl<W: Wait> Requester<W> {
 
     /// Keeps one probe in flight on each node, and replaces the probes that have failed. Returns
     /// the position of a node whose probe has been answered.
-    fn probe(&self, probes: &mut Vec<Option<Pending>>, timeout: Duration) -> Option<usize> {
+    pub(super) fn probe(
+        &self,
+        probes: &mut Vec<Option<Pending>>,
+        timeout: Duration,
+    ) -> Option<usize> {
         let keep = Request::Keep {
             session: self.session,
             acked_below: self.acked_below,

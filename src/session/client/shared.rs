@@ -1,63 +1,40 @@
 //! [`SharedSession`], the client that async tasks share. `mod.rs` has a map of a command's way.
 //!
-//! Each command takes a sequence number from the window. Its first attempt is a plain
-//! `Node::propose`, which the session's timer watches. So under a steady load a command takes no
-//! lock here, and needs no allocation of its own. Only a command whose first attempt fails or is
-//! late gets a requester, which retries it in a background task.
+//! A command takes a sequence number, and joins the commands of other tasks in a run (`run.rs`). So
+//! do reads, without a number. Under a steady load neither needs an allocation of its own.
 //!
 //! **A command takes a new number only if it is certain that the old number was not applied, and
-//! never will be.** Otherwise the command could be applied under both numbers. There are two
-//! reasons for a new number:
-//!
-//! - The reaper has released the old number (`reaper.rs`). The command starts again if it was never
-//!   sent, or if all its attempts were definitely refused or answered `TooOld`. For example, an
-//!   attempt with number 5 times out on node A, so it is in doubt. Number 5 is released, and the
-//!   retry on node B is answered `TooOld`. The caller gets `Unknown`, because A's attempt may have
-//!   been applied.
-//! - The session has ended, and the answer is `Expired`. If no attempt is in doubt, the command
-//!   starts again in a new session, and the caller notices nothing. Otherwise the caller gets
-//!   `Expired { in_doubt: true }`, because the new session would not recognise the command as a
-//!   retry. In a typed service, the session's tombstone (`state_machine/holders.rs`) removes the
-//!   doubt.
-//!
-//! A new session continues the sequence numbers of the old one, so that only the id changes, and
-//! the window and the timer stay. For example, the first command of the second session may have the
-//! number 1,000. The session table accepts that, since the command carries an `acked_below` close
-//! to it.
+//! never will be.** Otherwise the command could be applied under both numbers. That happens when
+//! the session has ended, and the answer is `Expired`. If no attempt is in doubt, the command
+//! starts again in a new session, and the caller notices nothing. Otherwise the caller gets
+//! `Expired { in_doubt: true }`, because the new session would not recognise the command as a
+//! retry. In a typed service, the session's tombstone (`state_machine/holders.rs`) removes the
+//! doubt.
 
-use std::cell::Cell;
 use std::fmt;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use ringraft_session::{Answer, MAX_WINDOW, Sequence};
+use ringraft_session::NUMBERED_BYTES;
 
 use crate::error::ProposeError;
 use crate::node::{Consistency, Node};
-use crate::request::pending::Pending;
 use crate::request::token::Reply;
-use crate::session::client::background::outcome_in_background;
+use crate::session::client::call::{Kind, NewCall};
+use crate::session::client::dispatcher::Dispatcher;
 use crate::session::client::error::SessionError;
-use crate::session::client::in_flight::InFlight;
 use crate::session::client::keeper::{Closing, close_in_background};
 use crate::session::client::lease::SessionLease;
 use crate::session::client::opener::Opener;
-use crate::session::client::requester::{
-    Answered, Requester, encode_command, probe_interval, propose,
-};
-use crate::session::client::time::{Backoff, Deadline};
-use crate::session::client::timer::{NodeTimer, Timer};
+use crate::session::client::requester::{Requester, framed};
+use crate::session::client::run::Outcome;
+use crate::session::client::time::Deadline;
+use crate::session::client::timer;
 use crate::session::client::wait::Await;
-use crate::session::client::window::Window;
-use crate::types::Term;
-
-/// The longest time between two probes, however long the timeout is. A command whose first attempt
-/// is lost holds its number for two such intervals, and may block the window meanwhile.
-const LONGEST_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Each thread reuses one buffer to put the header before a command. A buffer that has grown beyond
-/// this size is freed instead.
-const KEEP_COMMAND_BYTES: usize = 128 << 10;
+use crate::types::{Index, Term};
+use crate::util::inline_bytes::InlineBytes;
 
 /// A client session that tasks share, on any runtime: cheap to clone, with many commands in flight.
 /// [`Node::session`] makes one. See the [module](crate::session).
@@ -72,13 +49,13 @@ const KEEP_COMMAND_BYTES: usize = 128 << 10;
 /// # Ok(()) }
 /// ```
 ///
-/// Commands that are in flight together may be applied in any order. At most
+/// The commands and the reads of concurrent tasks travel together, and a lone one waits for
+/// nothing. Commands that are in flight together may be applied in any order. At most
 /// [`SessionLimits::window`](crate::session::SessionLimits::window) commands are in flight, counted
 /// from the oldest one without an outcome. Further commands wait, in the order of their arrival.
 ///
 /// Dropping a future gives its command up, and the command is then applied once or never. A future
-/// that is kept but not polled may end with [`Unknown`](SessionError::Unknown), where a polled one
-/// would have learned the outcome by a retry. Neither blocks the other commands.
+/// that is kept but not polled blocks no other command either.
 ///
 /// Dropping the last handle closes the session in the background. If no node reaches a leader
 /// within the timeout, or all nodes stop before, the session stays until it expires or is evicted.
@@ -86,28 +63,12 @@ const KEEP_COMMAND_BYTES: usize = 128 << 10;
 pub struct SharedSession(Arc<Inner>);
 
 struct Inner {
-    opener: Arc<Opener>,
-    /// Holds the session's nodes, which it keeps running, its timeout, and the position of the node
-    /// that gets first attempts. It sends the reads, but no commands.
-    main: Requester<Await>,
-    /// Made for the first command, once the group has told the size of the window.
-    commands: OnceLock<Commands>,
-}
-
-/// The state that the commands of all consecutive sessions share.
-struct Commands {
-    in_flight: Arc<InFlight>,
-    timer: Arc<Timer>,
-}
-
-/// A command's session and sequence number, and the conditions that all its attempts share.
-#[derive(Clone, Copy)]
-struct Numbered {
-    session: u64,
-    sequence: Sequence,
-    /// If set, only the leader of this term may append the command.
-    term: Option<Term>,
-    deadline: Deadline,
+    /// These handles keep the nodes running.
+    nodes: Vec<Node>,
+    timeout: Duration,
+    /// Each command has to pass the filter of its node's state machine, so none joins another.
+    is_filtered: bool,
+    dispatcher: Arc<Dispatcher>,
 }
 
 /// # Sessions
@@ -131,11 +92,15 @@ impl SharedSession {
     /// request tries the nodes in turn. It gives up after the timeout `limit`, or when all nodes
     /// have stopped.
     pub fn new(nodes: impl Into<Vec<Node>>, limit: Duration) -> Self {
-        let main = Requester::new(nodes.into(), limit, 0);
+        let nodes = nodes.into();
+        let dispatcher = Arc::new_cyclic(|own| {
+            Dispatcher::new(&nodes, limit, timer::start(own.clone(), nodes.len()))
+        });
         Self(Arc::new(Inner {
-            opener: Arc::new(Opener::new(&main.nodes, limit)),
-            main,
-            commands: OnceLock::new(),
+            is_filtered: nodes.iter().any(Node::is_filtered),
+            nodes,
+            timeout: limit,
+            dispatcher,
         }))
     }
 
@@ -143,7 +108,7 @@ impl SharedSession {
     /// between two sessions, and after [`close`](Self::close). A typed service keeps a session
     /// whose id was read, even if it is idle and holds nothing.
     pub fn id(&self) -> u64 {
-        self.0.opener.name()
+        self.0.opener().name()
     }
 
     /// Applies `command` exactly once and returns the wrapped machine's answer. Retries on the
@@ -157,8 +122,16 @@ impl SharedSession {
     /// [`SessionError`] says whether the command was applied. The error is also `Refused(Busy)` if
     /// the window stays full until the timeout.
     pub async fn propose(&self, command: &[u8]) -> Result<Reply, SessionError> {
-        let reply = self.0.propose(None, command).await;
-        reply.map_err(|error| self.0.main.explain(error))
+        self.0.propose(None, command).await.map(owned)
+    }
+
+    /// Like [`propose`](Self::propose), without an allocation for a short reply.
+    #[cfg(feature = "typed")]
+    pub(crate) fn propose_inline(
+        &self,
+        command: &[u8],
+    ) -> impl Future<Output = Result<(Index, InlineBytes), SessionError>> {
+        self.0.propose(None, command)
     }
 
     /// Like [`propose`](Self::propose), for a decision of the leader of `term`: see
@@ -168,8 +141,7 @@ impl SharedSession {
     /// The errors of [`propose`](Self::propose). It also fails as soon as none of the nodes leads
     /// in `term`.
     pub async fn propose_in_term(&self, term: Term, command: &[u8]) -> Result<Reply, SessionError> {
-        let reply = self.0.propose(Some(term), command).await;
-        reply.map_err(|error| self.0.main.explain(error))
+        self.0.propose(Some(term), command).await.map(owned)
     }
 
     /// Like [`Session::read`](crate::session::Session::read). The reply also has the index of the
@@ -182,17 +154,17 @@ impl SharedSession {
         query: &[u8],
         consistency: Consistency,
     ) -> Result<Reply, SessionError> {
-        self.0.main.read(query, consistency).await
+        self.0.read(&framed(query), consistency).await.map(owned)
     }
 
     /// Like [`read`](Self::read), for a query that begins with its header.
     #[cfg(feature = "typed")]
-    pub(crate) async fn read_framed(
+    pub(crate) fn read_framed(
         &self,
         request: &[u8],
         consistency: Consistency,
-    ) -> Result<Reply, SessionError> {
-        self.0.main.read_framed(request, consistency).await
+    ) -> impl Future<Output = Result<(Index, InlineBytes), SessionError>> {
+        self.0.read(request, consistency)
     }
 
     /// Returns the lease of the session with the id `session`. Take that id from the state
@@ -201,7 +173,7 @@ impl SharedSession {
     /// followed. Only the current session has a valid lease. The lease of any other session has
     /// ended.
     pub fn lease(&self, session: u64) -> SessionLease {
-        self.0.opener.lease(session)
+        self.0.opener().lease(session)
     }
 
     /// Ends the lease and closes the session, also for the clones of this handle. Later commands
@@ -217,7 +189,7 @@ impl SharedSession {
     /// # Errors
     /// The errors of [`Session::close`](crate::session::Session::close).
     pub async fn close(&self) -> Result<(), SessionError> {
-        let Inner { opener, main, .. } = &*self.0;
+        let (inner, opener) = (&*self.0, self.0.opener());
         let Some(closing) = opener.close() else {
             return Ok(());
         };
@@ -225,19 +197,19 @@ impl SharedSession {
             session,
             lease_state,
         } = closing.clone();
-        if !lease_state.revoke(&main.nodes).is_zero() {
+        if !lease_state.revoke(&inner.nodes).is_zero() {
             // The lease has holders, and the caller may be one of them: work under the lease, which
             // is dropped with this future now that the lease has ended. A background task then
             // completes the close.
-            close_in_background(&main.nodes, main.at(), closing, main.timeout);
-            let deadline = Deadline::after(&main.nodes, main.timeout);
-            let revoked = deadline.timeout(&main.nodes, lease_state.until_revoked(&main.nodes));
+            close_in_background(&inner.nodes, inner.at(), closing, inner.timeout);
+            let deadline = Deadline::after(&inner.nodes, inner.timeout);
+            let revoked = deadline.timeout(&inner.nodes, lease_state.until_revoked(&inner.nodes));
             let revoked = revoked.await.and_then(|it| it.ok_or(ProposeError::Stopped));
-            revoked.map_err(|error| main.explain(SessionError::Refused(error)))?;
+            revoked.map_err(|error| inner.explain(SessionError::Refused(error)))?;
         }
-        let mut requester = Requester::<Await>::new(main.nodes.clone(), main.timeout, session);
-        *requester.at.get_mut() = main.at();
-        requester.close().await.map_err(|it| main.explain(it))?;
+        let mut requester = Requester::<Await>::new(inner.nodes.clone(), inner.timeout, session);
+        *requester.at.get_mut() = inner.at();
+        requester.close().await.map_err(|it| inner.explain(it))?;
         opener.on_closed();
         Ok(())
     }
@@ -246,288 +218,128 @@ impl SharedSession {
     /// for the timeout at most. Then it starts the close, without waiting for the answer.
     #[cfg(feature = "typed")]
     pub(crate) fn begin_close(&self) {
-        let Inner { opener, main, .. } = &*self.0;
+        let (inner, opener) = (&*self.0, self.0.opener());
         let Some(closing) = opener.close() else {
             return;
         };
-        let mut revoked = std::pin::pin!(closing.lease_state.until_revoked(&main.nodes));
-        crate::request::park::park_until(crate::util::clock::deadline(main.timeout), |waker| {
+        let mut revoked = std::pin::pin!(closing.lease_state.until_revoked(&inner.nodes));
+        crate::request::park::park_until(crate::util::clock::deadline(inner.timeout), |waker| {
             let mut context = std::task::Context::from_waker(waker);
             revoked.as_mut().poll(&mut context).is_ready().then_some(())
         });
-        close_in_background(&main.nodes, main.at(), closing.clone(), main.timeout);
-    }
-}
-
-impl Commands {
-    fn new(main: &Requester<Await>, opener: &Opener) -> Self {
-        let window = Window::new(1, opener.window().clamp(1, MAX_WINDOW) as usize);
-        let in_flight = Arc::new(InFlight::new(window));
-        opener.set_in_flight(in_flight.clone());
-        let node_timers = main.nodes.iter().map(|node| {
-            let interval = probe_interval(node, main.timeout).min(LONGEST_PROBE_INTERVAL);
-            NodeTimer::new(node, main.timeout, interval)
-        });
-        let timer = Timer::new(in_flight.clone(), node_timers.collect());
-        Self { in_flight, timer }
+        close_in_background(&inner.nodes, inner.at(), closing.clone(), inner.timeout);
     }
 }
 
 impl Inner {
+    fn opener(&self) -> &Arc<Opener> {
+        &self.dispatcher.opener
+    }
+
+    /// The position of the node that gets first attempts.
+    fn at(&self) -> usize {
+        self.dispatcher.context.requester.at()
+    }
+
+    /// Returns `error` as the caller of a request gets it.
+    fn explain(&self, error: SessionError) -> SessionError {
+        error.on(&self.nodes)
+    }
+
     /// Takes a command through the steps of the map in `mod.rs`. Each pass of the loop uses one
-    /// sequence number, which `permit` finishes at the end of the pass.
-    async fn propose(&self, term: Option<Term>, command: &[u8]) -> Result<Reply, SessionError> {
-        let Self { opener, main, .. } = self;
-        let deadline = Deadline::after(&main.nodes, main.timeout);
-        let mut has_waited = false;
-        loop {
-            // The futures of the rare paths are boxed, which keeps the future of each command
-            // small.
-            let mut session = opener.id();
+    /// sequence number.
+    async fn propose(
+        &self,
+        term: Option<Term>,
+        command: &[u8],
+    ) -> Result<(Index, InlineBytes), SessionError> {
+        let deadline = Deadline::after(&self.nodes, self.timeout);
+        let error = loop {
+            let mut session = self.opener().id();
             if session == 0 {
-                session = Box::pin(opener.open(deadline)).await?;
-                has_waited = true;
+                // The futures of rare paths are boxed, which keeps the future of each call small.
+                let opened = Box::pin(self.opener().open(deadline)).await;
+                session = opened.map_err(|error| self.explain(error))?;
             }
-            let new = || Commands::new(main, opener);
-            let commands = self.commands.get_or_init(new);
-            let permit = match commands.in_flight.window.try_take() {
-                Some(permit) => permit,
-                None => {
-                    has_waited = true;
-                    let queued = Box::pin(deadline.timeout(&main.nodes, commands.timer.queue()));
-                    queued.await.map_err(SessionError::Refused)?
-                }
-            };
-            if !opener.admits(session) {
+            let ticket = poll_fn(|task| {
+                let kind = self.kind_of(session, term, command);
+                let mut call = NewCall::new(kind, command, deadline, task.waker());
+                Poll::Ready(self.dispatcher.propose(&mut call))
+            });
+            let Some(ticket) = ticket.await else {
                 continue;
-            }
-            let numbered = Numbered {
-                session,
-                sequence: permit.sequence,
-                term,
-                deadline,
             };
-            // The timer's intervals are sized for a whole timeout. A command that has used up half
-            // of it by waiting goes straight to a requester, which fits its probes to the time
-            // left.
-            let has_time = !has_waited || deadline.left(&main.nodes) > main.timeout / 2;
-            match self.send(commands, &numbered, command, has_time).await {
-                Ok(Some(reply)) => return Ok(reply),
-                Ok(None) => debug_assert!(
-                    commands.in_flight.window.is_finished(numbered.sequence),
-                    "command {} starts again, although it still has its number",
-                    numbered.sequence
-                ),
-                Err(SessionError::Expired { in_doubt }) => {
-                    opener.on_end(session);
+            match ticket.await {
+                Outcome::Replied(index, reply) => return Ok((index, reply)),
+                Outcome::Restart => {}
+                Outcome::Failed(SessionError::Expired { in_doubt }) => {
+                    self.opener().on_end(session);
                     if in_doubt {
-                        return Err(SessionError::Expired { in_doubt });
+                        break SessionError::Expired { in_doubt };
                     }
                 }
-                Err(error) => return Err(error),
+                Outcome::Failed(error) => break error,
             }
-            if deadline.left(&main.nodes).is_zero() {
-                return Err(SessionError::Refused(ProposeError::Busy));
+            if deadline.left(&self.nodes).is_zero() {
+                break SessionError::Refused(ProposeError::Busy);
             }
-            has_waited = true;
-        }
-    }
-
-    /// Sends a command under one sequence number: makes the first attempt if the command
-    /// `has_time`, and starts the retries if that brings no final answer.
-    ///
-    /// Returns `Ok(None)` if the command has lost its number and was definitely not applied, so
-    /// that it may take a new one.
-    async fn send(
-        &self,
-        commands: &Commands,
-        numbered: &Numbered,
-        command: &[u8],
-        has_time: bool,
-    ) -> Result<Option<Reply>, SessionError> {
-        let (in_flight, sequence, at) = (&commands.in_flight, numbered.sequence, self.main.at());
-        let Some(acked_below) = in_flight.acked_below_for(sequence) else {
-            return Ok(None);
         };
-        let node_timer = commands.timer.of_node(at).filter(|_| has_time);
-        let mut first_attempt =
-            node_timer.map(|it| numbered.propose_on(&it.node, acked_below, command));
-        let token = first_attempt.iter().flatten().next().map(Pending::token);
-        in_flight.begin(sequence, at, token);
-        if let (Some(node_timer), Some(Ok(attempt))) = (node_timer, &mut first_attempt) {
-            match commands.timer.outcome(node_timer, sequence, attempt).await {
-                // The group's window has shrunk. The attempt was not applied, so the retries begin
-                // afresh.
-                Some(Ok(reply)) if Answer::decode(&reply.bytes) == Answer::TooFar => {
-                    first_attempt = None;
-                }
-                Some(Ok(reply)) => {
-                    let in_doubt = false;
-                    return numbered.outcome(in_flight, Answered { reply, in_doubt });
-                }
-                // The only attempt was refused, and the reaper has released the number.
-                Some(Err(refused))
-                    if refused.definitely_not_applied()
-                        && in_flight.window.is_finished(sequence) =>
-                {
-                    return Ok(None);
-                }
-                Some(Err(failed)) => first_attempt = Some(Err(failed)),
-                // The command is late. Its attempt stays in flight, and the requester probes it.
-                None => {}
-            }
-        }
-        Box::pin(self.retry(in_flight, *numbered, command, at, first_attempt)).await
+        Err(self.explain(error))
     }
 
-    /// Retries a command in a background task, from the node at position `at` on, and returns what
-    /// [`send`](Self::send) returns. The task goes on, and releases the number at its end, even if
-    /// the caller's future is not polled. Later first attempts go to the node at which the retries
-    /// ended.
-    async fn retry(
+    #[inline]
+    fn kind_of(&self, session: u64, term: Option<Term>, command: &[u8]) -> Kind {
+        let limits = self.dispatcher.context.limits;
+        if term.is_none() && !self.is_filtered && limits.admit(NUMBERED_BYTES + command.len()) {
+            Kind::Commands { session }
+        } else {
+            Kind::Alone { session, term }
+        }
+    }
+
+    /// Sends a query with its header. A read has no effect, so its own future repeats it.
+    async fn read(
         &self,
-        in_flight: &Arc<InFlight>,
-        numbered: Numbered,
-        command: &[u8],
-        at: usize,
-        first_attempt: Option<Result<Pending, ProposeError>>,
-    ) -> Result<Option<Reply>, SessionError> {
-        let (in_flight, sequence) = (in_flight.clone(), numbered.sequence);
-        let nodes = self.opener.nodes.clone();
-        let mut requester = Requester::new(nodes, Duration::ZERO, numbered.session);
-        *requester.at.get_mut() = at;
-        requester.longest_probe_interval = LONGEST_PROBE_INTERVAL;
-        (requester.term, requester.first_attempt) = (numbered.term, first_attempt);
-        requester.set_command(sequence, sequence, command);
-        // Tell the reaper to leave the number alone. If the number is released already, its record
-        // may belong to a later command, and must stay as it is.
-        if !in_flight.window.is_finished(sequence) {
-            in_flight.begin(sequence, at, None);
+        request: &[u8],
+        consistency: Consistency,
+    ) -> Result<(Index, InlineBytes), SessionError> {
+        let context = &self.dispatcher.context;
+        let deadline = Deadline::after(&self.nodes, self.timeout);
+        let mut first_error = None;
+        if consistency != Consistency::Log && context.limits.admit(request.len()) {
+            let ticket = poll_fn(|task| {
+                let mut call =
+                    NewCall::new(Kind::Reads(consistency), request, deadline, task.waker());
+                Poll::Ready(self.dispatcher.read(&mut call))
+            });
+            match ticket.await.await {
+                Outcome::Replied(index, reply) => return Ok((index, reply)),
+                Outcome::Failed(SessionError::Read(error)) => first_error = Some(error),
+                Outcome::Failed(error) => return Err(error),
+                Outcome::Restart => unreachable!("a read needs no session"),
+            }
         }
-        let retries = outcome_in_background(async move {
-            let answered = numbered.retry(&in_flight, &mut requester).await;
-            let outcome = answered.and_then(|answered| numbered.outcome(&in_flight, answered));
-            in_flight.window.release(sequence);
-            (outcome, requester.at())
-        });
-        let (outcome, answered_at) = retries.await;
-        if answered_at != at {
-            self.main.at.store(answered_at, Relaxed);
-        }
-        outcome
+        let read = (context.requester).read_framed(request, consistency, deadline, first_error);
+        let Reply { index, bytes } = Box::pin(read).await?;
+        Ok((index, InlineBytes::Long(bytes)))
     }
 }
 
-impl Numbered {
-    /// Makes the first attempt: puts the header before `command`, and proposes both on `node`.
-    fn propose_on(
-        &self,
-        node: &Node,
-        acked_below: Sequence,
-        command: &[u8],
-    ) -> Result<Pending, ProposeError> {
-        thread_local!(static REQUEST: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
-        let (mut request, header) = (REQUEST.take(), (self.sequence, acked_below));
-        encode_command(&mut request, self.session, header, command);
-        let attempt = propose(node, self.term, &request);
-        if request.capacity() <= KEEP_COMMAND_BYTES {
-            REQUEST.set(request);
-        }
-        attempt
-    }
-
-    /// Lets `requester` send the command until the deadline, and repeats it while the answer is
-    /// `TooFar`.
-    ///
-    /// `TooFar` means that the group's window has become smaller than this client's. For example,
-    /// the client has numbers 1 to 64 in flight, and the group lowers the window to 2. Command 10
-    /// is then refused until commands 1 to 8 are finished, so each repetition carries the newest
-    /// `acked_below`.
-    async fn retry(
-        &self,
-        in_flight: &InFlight,
-        requester: &mut Requester<Await>,
-    ) -> Result<Answered, SessionError> {
-        let mut backoff = Backoff::new();
-        let mut in_doubt = false;
-        loop {
-            requester.timeout = self.deadline.left(&requester.nodes);
-            let acked_below = in_flight.window.acked_below().min(self.sequence);
-            requester.set_numbers(self.sequence, acked_below);
-            let mut answered = match requester.retry().await {
-                Err(_) if in_doubt => return Err(SessionError::Unknown),
-                outcome => outcome?,
-            };
-            in_doubt |= answered.in_doubt;
-            answered.in_doubt =
-                in_doubt && !self.was_never_applied(in_flight, requester, &answered);
-            if Answer::decode(&answered.reply.bytes) != Answer::TooFar {
-                return Ok(answered);
-            }
-            requester.nodes[requester.at()]
-                .pause(backoff.next_pause())
-                .await;
-            if self.deadline.left(&requester.nodes).is_zero() {
-                let busy = SessionError::Refused(ProposeError::Busy);
-                return Err(if in_doubt {
-                    SessionError::Unknown
-                } else {
-                    busy
-                });
-            }
-        }
-    }
-
-    /// Whether the answer proves that no attempt was applied. A node that has the tombstone of the
-    /// session gives the first answer of an applied command instead of `Expired`, unless the client
-    /// has finished the command's number.
-    fn was_never_applied(
-        &self,
-        in_flight: &InFlight,
-        requester: &Requester<Await>,
-        answered: &Answered,
-    ) -> bool {
-        let has_tombstone = |node: &Node| {
-            let key = (node.holders()).and_then(|it| it.tombstone(self.session, |it| Some(it.key)));
-            key == Some(0)
-        };
-        Answer::decode(&answered.reply.bytes) == Answer::Expired
-            && !in_flight.window.is_finished(self.sequence)
-            && requester.nodes.iter().all(has_tombstone)
-    }
-
-    /// Turns the session table's answer into the result of [`Inner::send`].
-    ///
-    /// `TooOld` is expected if the number was released while an attempt was under way. Then the
-    /// command may take a new number (`Ok(None)`), unless an earlier attempt is in doubt. For a
-    /// number that this client still holds, `TooOld` is an error: another client uses the session.
-    #[inline]
-    fn outcome(
-        &self,
-        in_flight: &InFlight,
-        answered: Answered,
-    ) -> Result<Option<Reply>, SessionError> {
-        let is_too_old = Answer::decode(&answered.reply.bytes) == Answer::TooOld;
-        if !is_too_old || !in_flight.window.is_finished(self.sequence) {
-            answered.into_reply(self.session, self.sequence).map(Some)
-        } else if answered.in_doubt {
-            Err(SessionError::Unknown)
-        } else {
-            Ok(None)
-        }
-    }
+fn owned((index, bytes): (Index, InlineBytes)) -> Reply {
+    let bytes = bytes.into_vec();
+    Reply { index, bytes }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if let Some(closing) = self.opener.close() {
-            close_in_background(&self.main.nodes, self.main.at(), closing, self.main.timeout);
+        if let Some(closing) = self.opener().close() {
+            close_in_background(&self.nodes, self.at(), closing, self.timeout);
         }
     }
 }
 
 impl fmt::Debug for SharedSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SharedSession {}", self.0.opener.id())
+        write!(f, "SharedSession {}", self.0.opener().id())
     }
 }

@@ -52,13 +52,15 @@ pub(super) fn now_us(nodes: &[Node]) -> u64 {
 }
 
 /// The time at which a timeout expires.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Deadline {
     /// A time of [`now_us`], or `u64::MAX` for a timeout that never expires.
     at_us: u64,
 }
 
 impl Deadline {
+    pub(super) const NEVER: Self = Self { at_us: u64::MAX };
+
     #[inline]
     pub(super) fn after(nodes: &[Node], timeout: Duration) -> Self {
         let at_us = now_us(nodes).saturating_add(micros(timeout));

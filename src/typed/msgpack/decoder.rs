@@ -169,6 +169,11 @@ impl<'de> Decoder<'de> {
 
 #[inline]
 fn visit_text<'de, V: Visitor<'de>>(bytes: &'de [u8], visitor: V) -> Result<V::Value> {
+    // Most texts are short names, for which this check is much quicker than `str::from_utf8`.
+    if bytes.is_ascii() {
+        // SAFETY: ASCII is UTF-8.
+        return visitor.visit_borrowed_str(unsafe { str::from_utf8_unchecked(bytes) });
+    }
     match str::from_utf8(bytes) {
         Ok(text) => visitor.visit_borrowed_str(text),
         Err(_) => visitor.visit_borrowed_bytes(bytes),

@@ -191,21 +191,21 @@ fn futures_that_are_not_polled_stop_no_other_command() {
     let session = cluster.node(leader).session();
     let opening = begin(session.propose(b"x"));
     cluster.block_on(session.propose(b"x")).expect("applied");
-    // Two get their replies, and two more get their numbers while they wait.
+    // Two are sent at once, and two more when they have got their numbers.
     let unpolled = [(); 4].map(|()| begin(session.propose(b"x")));
     let began = cluster.elapsed();
-    for count in 4..20 {
+    for count in 6..22 {
         let reply = cluster.block_on(session.propose(b"x")).expect("applied");
         assert_eq!(number(&reply), count);
     }
     assert!(cluster.elapsed() - began < Duration::from_millis(100));
     let replies = unpolled.map(|it| number(&cluster.block_on(it).expect("applied")));
-    assert_eq!(replies, [2, 3, 20, 21]);
+    assert_eq!(replies, [2, 3, 4, 5]);
     assert_eq!(number(&cluster.block_on(opening).expect("applied")), 22);
 }
 
 #[test]
-fn a_future_that_misses_its_failure_loses_its_number_and_counts_at_most_once() {
+fn a_command_that_fails_while_its_future_is_not_polled_is_repeated_and_counts_once() {
     let mut cluster = cluster(SessionLimits::default().with_window(1), |it| it);
     let leader = cluster.leader();
     let session = cluster.node(leader).session();
@@ -218,8 +218,8 @@ fn a_future_that_misses_its_failure_loses_its_number_and_counts_at_most_once() {
     let began = cluster.elapsed();
     let next = cluster.block_on(session.propose(b"x")).expect("applied");
     assert!(cluster.elapsed() - began < Duration::from_millis(100));
-    let repeated = cluster.block_on(dropped).expect("it was never applied");
-    assert_eq!([number(&next), number(&repeated)], [2, 3]);
+    let repeated = cluster.block_on(dropped).expect("applied");
+    assert_eq!([number(&repeated), number(&next)], [2, 3]);
 }
 
 #[test]

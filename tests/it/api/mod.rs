@@ -23,6 +23,7 @@ mod history;
 mod host_queue;
 mod hosts;
 mod import;
+mod joined;
 mod leader_changes;
 mod leases;
 mod life;

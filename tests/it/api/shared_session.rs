@@ -111,6 +111,47 @@ fn the_timer_moves_commands_from_a_node_that_hangs() {
     gate.open();
 }
 
+/// Replies with the log time of each command.
+struct Stamps;
+
+impl StateMachine for Stamps {
+    fn apply(&mut self, batch: &mut Batch<'_>) -> io::Result<()> {
+        while let Some((entry, reply)) = batch.next() {
+            reply.extend(entry.time_us.to_le_bytes());
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+}
+
+/// A command may join its run after the leader has begun the batch. The node is driven, so all runs
+/// are in one batch, and copying them takes more than a microsecond.
+#[test]
+fn each_run_of_a_batch_gets_the_log_time_at_which_it_is_sealed() {
+    let places = Places::new();
+    let machine = Sessions::new(Stamps, SessionLimits::default());
+    let builder = places.sole_initial_member().driven();
+    let (node, mut driver) = builder.start(machine).expect("it starts");
+    let session = SharedSession::new([node], DEADLINE);
+    let mut times = |count: usize| {
+        let calls = Vec::from_iter((0..count).map(|_| begin(session.propose(&[0; 40]))));
+        Vec::from_iter(calls.into_iter().map(|mut call| {
+            let reply = until_some("a reply", || {
+                driver.poll();
+                match call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                    Poll::Ready(reply) => Some(reply),
+                    Poll::Pending => None,
+                }
+            });
+            number(&reply.expect("applied"))
+        }))
+    };
+    times(1);
+    let times = times(256);
+    assert!(times.is_sorted() && times[0] < times[255], "{times:?}");
+}
+
 #[test]
 fn dropped_futures_free_the_window() {
     let places = Places::new();

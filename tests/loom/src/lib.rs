@@ -54,6 +54,8 @@ mod lock;
 mod mailbox;
 #[path = "../../../src/flow/side/reply.rs"]
 mod reply;
+#[path = "../../../src/session/client/window.rs"]
+mod window;
 
 mod util {
     pub(crate) use crate::primitives as sync;

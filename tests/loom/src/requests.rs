@@ -20,6 +20,7 @@ use crate::request::own_thread::{Current, HostNumber};
 use crate::request::pending::{FromReply, Pending};
 use crate::request::read_guard::ReadGuard;
 use crate::request::sinks::{SinkId, Sinks};
+use crate::request::table::joint::{Answers, Contended, Contents, Joint};
 use crate::request::table::run::Replies;
 use crate::request::table::{Caller, Table};
 use crate::request::token::{Reply, Token};
@@ -548,5 +549,151 @@ fn a_read_guard_and_a_restore_exclude_each_other() {
                 is_alone
             },
         )
+    });
+}
+
+/// A joint request whose commands are the bytes from 1 on, and the flag that its waker sets.
+struct Owner {
+    joint: Option<Joint>,
+    woken: Arc<Flag>,
+    outcomes: Vec<Outcome>,
+}
+
+impl Owner {
+    fn new(node: &Node, count: u8) -> (Self, Token) {
+        let (mut contents, woken) = (Box::<Contents>::default(), Arc::<Flag>::default());
+        (1..=count).for_each(|command| contents.push(|to| to.push(command)));
+        let (times, waker) = ((0, DEADLINE_US), woken.clone().into());
+        let joint = Joint::open(&node.table, Caller::default(), times, contents, &waker);
+        let (token, outcomes) = (joint.as_ref().unwrap().token(), Vec::new());
+        let owner = Self {
+            joint,
+            woken,
+            outcomes,
+        };
+        (owner, token)
+    }
+
+    fn join(self, command: u8) -> (Self, bool) {
+        let has_joined = self.joint.as_ref().unwrap().join(|to| to.push(command));
+        (self, has_joined)
+    }
+
+    fn take_answers(mut self) -> Self {
+        self.woken = Arc::default();
+        let (mut answers, waker) = (Answers::default(), self.woken.clone().into());
+        (self.joint).take_if(|it| it.take_answers(&mut answers, &waker).is_some());
+        for answer in answers.list {
+            let bytes = answers.bytes[answer.reply].to_vec();
+            let reply = answer.outcome.map(|index| Reply { index, bytes });
+            self.outcomes.push(outcome(reply));
+        }
+        self
+    }
+
+    /// Takes the remaining answers, of which the reply stage has to tell.
+    fn finish(mut self, node: &Node) -> Vec<Outcome> {
+        if self.joint.is_some() {
+            node.deliver();
+            assert!(self.woken.is_set(), "the owner sleeps");
+            self = self.take_answers();
+        }
+        assert!(self.joint.is_none());
+        self.outcomes
+    }
+}
+
+/// What the consensus stage finds in a joint request.
+fn take_commands(node: &Node, token: Token) -> Result<Vec<u8>, Contended> {
+    let mut commands = Vec::new();
+    node.table.take_joint_commands(token, |count, packed| {
+        assert_eq!(usize::from(count), packed.len());
+        commands.extend(packed);
+        true
+    })?;
+    Ok(commands)
+}
+
+#[test]
+fn a_command_joins_exactly_if_the_consensus_stage_takes_it() {
+    explore([vec![Ok(1)], vec![Ok(1), Ok(2)]], || {
+        let node = Node::with_capacity(1);
+        let (owner, token) = Owner::new(&node, 1);
+        let take = move |node: &Node| take_commands(node, token);
+        let ((owner, has_joined), taken) = race(&node, |_| owner.join(2), take);
+        let taken = taken.or_else(|_| take(&node)).ok().unwrap();
+        assert_eq!(taken, [1, 2][..1 + usize::from(has_joined)]);
+        node.reply_to_run(token, taken.len());
+        owner.finish(&node)
+    });
+}
+
+#[test]
+fn a_query_joins_exactly_if_the_apply_stage_gets_it() {
+    explore([vec![1], vec![1, 2]], || {
+        let node = Node::with_capacity(1);
+        let (owner, token) = Owner::new(&node, 1);
+        let take = move |node: &Node| {
+            node.table.seal_joint_reads(token)?;
+            let mut queries = Vec::new();
+            assert!(node.table.take_joint_queries(token, &mut queries));
+            Ok::<_, Contended>(queries)
+        };
+        let ((owner, has_joined), taken) = race(&node, |_| owner.join(2), take);
+        let taken = taken.or_else(|_| take(&node)).ok().unwrap();
+        node.reply_to_run(token, taken.len());
+        assert_eq!(owner.finish(&node).len(), 1 + usize::from(has_joined));
+        taken
+    });
+}
+
+#[test]
+fn a_command_that_joins_while_its_request_expires_gets_that_failure() {
+    explore([1, 2], || {
+        let node = Node::with_capacity(1);
+        let (owner, _) = Owner::new(&node, 1);
+        let ((owner, has_joined), ()) = race(&node, |_| owner.join(2), Node::expire);
+        let count = 1 + usize::from(has_joined);
+        assert_eq!(owner.finish(&node), vec![Err(TimedOut); count]);
+        count
+    });
+}
+
+#[test]
+fn the_owner_of_a_joint_request_gets_each_answer_once_and_misses_no_wake_up() {
+    explore([vec![Ok(1), Ok(2)]], || {
+        let node = Node::with_capacity(1);
+        let (owner, token) = Owner::new(&node, 3);
+        assert!(take_commands(&node, token).is_ok());
+        node.reply(token, 1);
+        node.deliver();
+        let reply = move |node: &Node| node.reply(token.at(1), 2);
+        let (mut owner, ()) = race(&node, |_| owner.take_answers(), reply);
+        node.deliver();
+        if owner.woken.is_set() {
+            owner = owner.take_answers();
+        }
+        let before_the_last = owner.outcomes.clone();
+        node.reply(token.at(2), 3);
+        assert_eq!(owner.finish(&node), [Ok(1), Ok(2), Ok(3)]);
+        before_the_last
+    });
+}
+
+#[test]
+fn each_position_of_a_joint_request_has_its_reply_or_its_timeout() {
+    let timeout = Err(TimedOut);
+    explore([vec![Ok(1), timeout.clone()], vec![timeout; 2]], || {
+        let node = Node::with_capacity(1);
+        let (owner, token) = Owner::new(&node, 2);
+        assert!(take_commands(&node, token).is_ok());
+        race(&node, move |node| node.reply(token, 1), Node::expire);
+        let outcomes = owner.finish(&node);
+        // A late reply to the second position must not answer the slot's next request.
+        let (_, next) = node.request();
+        node.reply(token.at(1), 2);
+        node.expire();
+        assert_eq!(outcome(next.wait()), Err(TimedOut));
+        outcomes
     });
 }

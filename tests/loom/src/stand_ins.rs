@@ -134,10 +134,6 @@ pub(crate) mod failure {
         pub(crate) fn of_request(self, _is_read: bool) -> Self {
             self
         }
-
-        pub(crate) fn is_in_doubt(&self) -> bool {
-            matches!(self, Self::AnswerLost | Self::Interrupted | Self::TimedOut)
-        }
     }
 
     #[derive(Default)]

@@ -75,6 +75,9 @@ pub(crate) enum EntryKind {
     Run {
         count: u8,
     },
+    /// Commands of concurrent tasks, which are in their slot of the request table
+    /// (`request/table/joint.rs`).
+    Joint,
     /// A command that a follower refuses.
     LeaderCommand,
     /// A command that only the leader of this term takes.
@@ -233,6 +236,8 @@ pub(crate) struct ReadRequest {
     /// The read fails if it would wait for a snapshot, or for more than this many entries.
     /// `u64::MAX`: the read always waits.
     pub(crate) max_wait: u64,
+    /// The token names a joint request.
+    pub(crate) is_joint: bool,
 }
 
 impl ReadRequest {
@@ -241,6 +246,7 @@ impl ReadRequest {
             level: ReadLevel::Stale,
             token: 0,
             max_wait: u64::MAX,
+            is_joint: false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The intake of proposals: the state that the senders of proposals share with the consensus stage,
 //! besides the rings.
 //!
-//! While a leader paces its batches (`consensus/pacing.rs`), the intake is closed: senders count
+//! While a node paces its batches (`consensus/pacing.rs`), the intake is closed: senders count
 //! their commands down, and do not wake the stage. The sender that uses up the count, or comes
 //! after the end of the interval, opens the intake.
 //!
