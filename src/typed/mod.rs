@@ -59,6 +59,7 @@ mod record;
 mod replica;
 mod request;
 mod schema;
+mod shared_reader;
 mod snapshot;
 mod types;
 mod view;

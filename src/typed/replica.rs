@@ -21,6 +21,7 @@ use crate::typed::error::Error;
 use crate::typed::format::decode;
 use crate::typed::machine::machine;
 use crate::typed::request::{client_command, client_query};
+use crate::typed::shared_reader::SharedReader;
 use crate::typed::watch::Watch;
 use crate::types::Index;
 use crate::util::inline_bytes::InlineBytes;
@@ -35,6 +36,7 @@ pub struct Replica<A> {
     node: Node,
     /// `None`: the node runs another type than `A`, and checks the commands as those of a client.
     admission: Option<Arc<Admission<A>>>,
+    reader: Arc<SharedReader>,
 }
 
 /// A command on its way to the session.
@@ -87,6 +89,7 @@ impl<A: App> Replica<A> {
             session,
             node,
             admission,
+            reader: Arc::default(),
         }
     }
 
@@ -202,7 +205,7 @@ impl<A: App> Replica<A> {
             }
             subscription => subscription,
         };
-        Ok(Watch::new(subscription?))
+        Ok(Watch::new(subscription?, self.reader.clone()))
     }
 
     /// Returns the lease of a session, for the holder of a lock. Let the reply of the grant name
@@ -255,6 +258,7 @@ impl<A> Clone for Replica<A> {
             session: self.session.clone(),
             node: self.node.clone(),
             admission: self.admission.clone(),
+            reader: self.reader.clone(),
         }
     }
 }

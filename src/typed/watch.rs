@@ -3,20 +3,23 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
-use std::task::Poll;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use ringraft_client::{Feed, FeedBatch};
 use serde::de::DeserializeOwned;
 
-use crate::feed::{FeedEvent, Position, Subscription};
+use crate::feed::{FeedEvent, Position, SubscribeError, Subscription};
 use crate::typed::app::App;
 use crate::typed::error::Error;
 use crate::typed::format::decode;
+use crate::typed::shared_reader::{Cursor, SharedReader};
 use crate::types::Index;
 
 /// Follows the events of an [`App`], from [`Replica::watch`](super::Replica::watch) or
 /// [`Client::watch`](super::Client::watch): each once, in the same order on every node. A slow
-/// watch delays no command, and fails once the log is compacted past it.
+/// watch delays no command, and fails once the log is compacted past it. The watches of a replica
+/// share one reader of the log, so each costs only the decoding of its events.
 pub struct Watch<A: App> {
     source: Source,
     /// The rest of the last batch.
@@ -27,9 +30,17 @@ pub struct Watch<A: App> {
 
 enum Source {
     /// The feed of a node in this process.
-    Node(Box<Subscription>),
+    Node(Box<OnNode>),
     /// The feed of any node, through its port for clients.
     Port(Box<Feed>),
+}
+
+struct OnNode {
+    /// It is used while the watch has no cursor.
+    own: Subscription,
+    reader: Arc<SharedReader>,
+    /// Set once the watch has caught up.
+    cursor: Option<Cursor>,
 }
 
 /// An event with its place in the log.
@@ -45,10 +56,15 @@ pub struct Event<T> {
 }
 
 impl<A: App> Watch<A> {
-    pub(super) fn new(subscription: Subscription) -> Self {
+    pub(super) fn new(own: Subscription, reader: Arc<SharedReader>) -> Self {
+        let cursor = None;
         Self {
-            position: subscription.position(),
-            source: Source::Node(Box::new(subscription)),
+            position: own.position(),
+            source: Source::Node(Box::new(OnNode {
+                own,
+                reader,
+                cursor,
+            })),
             unread: VecDeque::new(),
         }
     }
@@ -84,13 +100,11 @@ impl<A: App> Watch<A> {
             // In a backlog, each batch is ready at once.
             yield_now().await;
             match &mut self.source {
-                Source::Node(subscription) => {
-                    for item in subscription.next_batch().await?.items() {
-                        if let FeedEvent::Output(output) = item.event {
-                            let event = decoded(item.index, item.position, output);
-                            self.unread.push_back(event);
-                        }
-                    }
+                Source::Node(on_node) => {
+                    let mut take = |index, position, output: &[u8]| {
+                        self.unread.push_back(decoded(index, position, output));
+                    };
+                    poll_fn(|task| on_node.poll(task, &mut take)).await?;
                 }
                 Source::Port(feed) => {
                     let batch = feed.next_batch().await?;
@@ -105,9 +119,47 @@ impl<A: App> Watch<A> {
     pub fn position(&self) -> Position {
         match &self.source {
             _ if !self.unread.is_empty() => self.position,
-            Source::Node(subscription) => subscription.position(),
+            Source::Node(on_node) => on_node.position(),
             Source::Port(feed) => feed.position(),
         }
+    }
+}
+
+impl OnNode {
+    /// Gives the outputs of the next batch to `take`. There may be none.
+    fn poll(
+        &mut self,
+        task: &mut Context<'_>,
+        take: &mut impl FnMut(Index, Position, &[u8]),
+    ) -> Poll<Result<(), SubscribeError>> {
+        if self.cursor.is_none()
+            && let Poll::Ready(batch) = self.own.poll_next(task)
+        {
+            for item in batch?.items() {
+                if let FeedEvent::Output(output) = item.event {
+                    take(item.index, item.position, output);
+                }
+            }
+            return Poll::Ready(Ok(()));
+        }
+        self.cursor = self.cursor.take().or_else(|| self.reader.attach(&self.own));
+        let Some(cursor) = &self.cursor else {
+            return Poll::Pending;
+        };
+        if let Some((outputs, from)) = ready!(cursor.poll(task)) {
+            (outputs.since(from))
+                .for_each(|(index, position, output)| take(index, position, output));
+        } else {
+            let own = self.own.fork(cursor.position());
+            self.own = own.expect("it was verified before the cursor was attached");
+            self.cursor = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn position(&self) -> Position {
+        let own = || self.own.position();
+        self.cursor.as_ref().map_or_else(own, Cursor::position)
     }
 }
 

@@ -129,6 +129,12 @@ impl AppliedBatch {
         Position::from_parts(self.end)
     }
 
+    /// False spares the search for outputs among the items.
+    #[cfg(feature = "typed")]
+    pub(crate) fn may_have_outputs(&self) -> bool {
+        !self.feed_records.is_empty()
+    }
+
     fn with_feed_records(&self) -> impl Iterator<Item = (Header, &[u8], FeedRecords<'_>)> {
         let mut feed_records = FeedRecords(&self.feed_records);
         let count = self.end.entry + 1 - self.slice.first();

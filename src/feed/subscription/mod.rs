@@ -89,13 +89,24 @@ impl fmt::Debug for Subscription {
 impl Subscription {
     fn new(shared: &Arc<Shared>, position: Position) -> Result<Self, SubscribeError> {
         check_service(shared)?;
-        Ok(Self {
-            reader: FeedReader::new(shared.clone(), position)?,
+        FeedReader::new(shared.clone(), position).map(Self::with)
+    }
+
+    fn with(reader: FeedReader) -> Self {
+        Self {
+            returned: reader.position().index(),
+            reader,
             hold_name: None,
-            returned: position.index(),
             hold: None,
             waker: Arc::default(),
-        })
+        }
+    }
+
+    /// A further subscription without holds, at a position that this node has delivered. `None`:
+    /// the node has not verified this subscription's first position yet.
+    #[cfg(feature = "typed")]
+    pub(crate) fn fork(&self, position: Position) -> Option<Self> {
+        self.reader.fork(position).map(Self::with)
     }
 
     fn check_available(mut self) -> Result<Self, SubscribeError> {

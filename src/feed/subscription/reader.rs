@@ -47,6 +47,19 @@ impl FeedReader {
         Ok(reader)
     }
 
+    /// A further reader at a position that this reader, or one that was forked from it, has passed.
+    /// `None` while the own position is not verified.
+    #[cfg(feature = "typed")]
+    pub(super) fn fork(&self, position: Position) -> Option<Self> {
+        self.is_verified.then(|| Self {
+            shared: self.shared.clone(),
+            log: self.log.clone(),
+            cursor: Cursor::default(),
+            position: position.parts(),
+            is_verified: true,
+        })
+    }
+
     pub(super) fn position(&self) -> Position {
         Position::from_parts(self.position)
     }

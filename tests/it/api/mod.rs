@@ -68,6 +68,7 @@ mod typed_changes;
 mod typed_client;
 mod typed_sessions;
 mod typed_states;
+mod typed_watches;
 mod upgrades;
 mod user_code;
 mod versions;
