@@ -1,6 +1,6 @@
 //! Three durable nodes in this process over loopback: the cost of a command, by payload and number
 //! in flight, by threads, by the call that proposes, from tasks, through a client, and in many
-//! groups; and the cost of a linearizable read.
+//! groups; the cost of a linearizable read; and that of each call of a typed service.
 //!
 //! The name of a case says whether its figure is a latency or a rate. Set `BENCH_DATA` to put the
 //! data directories on another disk.
@@ -9,10 +9,13 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use benches::{Clients, Count, RemoteLoad, Shape, TaskLoad, WarmCluster, temp_dir};
+use benches::{
+    Clients, Count, RemoteLoad, Shape, Tally, TaskLoad, TypedCall, WarmCluster, temp_dir,
+};
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group};
 use ringraft::options::{Flush, Threads};
 use ringraft::queue::CompletionQueue;
+use ringraft::typed::machine;
 use ringraft::{Consistency, Driver, Member, Node, NodeId, ServeOptions};
 use tempfile::TempDir;
 
@@ -140,10 +143,55 @@ fn tasks(c: &mut Criterion) {
                 (load, warm)
             };
             bench(c, ["tasks", name], tasks, start, |(load, _), count| {
-                Duration::from_secs_f64(count as f64 / load.run_commands(count).writes_per_s())
+                time_tasks(load, count)
             });
         }
     }
+}
+
+/// Each call of a typed service, on the leader's replica or through its port.
+fn typed(c: &mut Criterion) {
+    let read = TypedCall::Read(Consistency::Linearizable);
+    let stale_read = TypedCall::Read(Consistency::Stale);
+    let calls = [
+        ("propose", TypedCall::Propose, 0),
+        ("read", read, 0),
+        ("stale_read", stale_read, 0),
+        ("view", TypedCall::View, 0),
+        ("propose_beside_100_watches", TypedCall::Propose, 100),
+        ("emit_to_100_watches", TypedCall::Emit, 100),
+        ("client_propose", TypedCall::Propose, 0),
+        ("client_read", read, 0),
+    ];
+    for (name, call, watches) in calls {
+        // A view has no request, and a hundred copies of long events would only time the copying.
+        let has_long = watches == 0 && name != "view";
+        let sizes = [(16, 1), (16, 4096), (64 << 10, 1), (64 << 10, 64)];
+        for (payload, tasks) in sizes.into_iter().filter(|it| it.0 == 16 || has_long) {
+            let start = || {
+                let dir = temp_dir(None).expect("a temporary directory");
+                let cluster = Shape::default().start_with(dir.path(), || machine(Tally::default()));
+                let leader = cluster.leader();
+                let port = leader.serve("127.0.0.1:0", &ServeOptions::new());
+                let port = port.expect("a free port");
+                let mut load = if name.starts_with("client") {
+                    TaskLoad::typed_client(leader, &port.local_addr().to_string(), tasks, payload)
+                } else {
+                    TaskLoad::typed(leader, tasks, payload)
+                };
+                load.watches = watches;
+                (load.calling(call), port, cluster, dir)
+            };
+            let variant = format!("{name}_{payload}B");
+            bench(c, ["typed", &variant], tasks, start, |(load, ..), count| {
+                time_tasks(load, count)
+            });
+        }
+    }
+}
+
+fn time_tasks(load: &TaskLoad, count: u64) -> Duration {
+    Duration::from_secs_f64(count as f64 / load.run_commands(count).writes_per_s())
 }
 
 /// The calls of one round of `calls_alone`. They fit into the rings, so no stage runs meanwhile.
@@ -263,6 +311,7 @@ criterion_group!(
     reads,
     client,
     tasks,
+    typed,
     calls_alone,
     many_groups,
     many_groups_at_a_rate

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use benches::process::{cpu_seconds, own_kib};
 use benches::{
     ApplyLag, Clients, Cluster, Count, IntervalStats, Load, Peers, Placement, RemoteLoad,
-    RequestStats, Shape, Tally, TaskLoad, floor, temp_dir,
+    RequestStats, Shape, Tally, TaskLoad, TypedCall, floor, temp_dir,
 };
 use clap::builder::RangedU64ValueParser;
 use clap::error::ErrorKind;
@@ -22,7 +22,7 @@ use clap::{CommandFactory, Parser, ValueEnum};
 use ringraft::options::{Flush, IdleStrategy, Threads};
 use ringraft::session::MAX_WINDOW;
 use ringraft::status::Status;
-use ringraft::{ServeOptions, typed};
+use ringraft::{Consistency, ServeOptions, typed};
 
 /// The longest warm-up or measurement: a day.
 const MAX_SECONDS: f64 = 86_400.0;
@@ -93,6 +93,20 @@ struct Args {
     /// a text of --payload bytes and a number.
     #[arg(long, requires = "tasks", conflicts_with_all = ["sessions", "until_reused"])]
     typed: bool,
+    /// With --typed: the call that the tasks make.
+    #[arg(long, value_enum, default_value_t = CallArg::Propose, requires = "typed")]
+    call: CallArg,
+    /// With --typed: the tasks share a typed `Client` of the node's port instead, in this process.
+    #[arg(long, requires = "typed")]
+    through_port: bool,
+    /// With --typed: so many further tasks each follow a watch.
+    #[arg(
+        long,
+        default_value_t = 0,
+        requires = "typed",
+        conflicts_with = "through_port"
+    )]
+    watches: usize,
     /// With --tasks: the worker threads of Tokio.
     #[arg(long, default_value_t = 1, value_parser = within(1..=1024), requires = "tasks")]
     workers: usize,
@@ -161,6 +175,17 @@ struct Args {
     json: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum CallArg {
+    Propose,
+    /// A command that emits an event.
+    Emit,
+    /// A linearizable read.
+    Read,
+    StaleRead,
+    View,
+}
+
 #[derive(Clone, Copy, ValueEnum)]
 enum ThreadsArg {
     Auto,
@@ -225,6 +250,10 @@ impl Args {
             (
                 self.client && !(1..=MAX_WINDOW as usize).contains(&self.inflight),
                 "--client needs an --inflight between 1 and 32768",
+            ),
+            (
+                self.through_port && self.call == CallArg::View,
+                "a client has no --call view",
             ),
             (
                 self.follower && self.nodes == 1,
@@ -482,14 +511,27 @@ fn run_tasks(args: &Args, cluster: &Cluster, dir: &Path, floor: &FlushFloor) {
     } else {
         cluster.leader()
     };
-    let mut load = if args.typed {
-        TaskLoad::typed(node, args.inflight, args.payload)
+    let call = match args.call {
+        CallArg::Propose => TypedCall::Propose,
+        CallArg::Emit => TypedCall::Emit,
+        CallArg::Read => TypedCall::Read(Consistency::Linearizable),
+        CallArg::StaleRead => TypedCall::Read(Consistency::Stale),
+        CallArg::View => TypedCall::View,
+    };
+    let serve = || node.serve("127.0.0.1:0", &ServeOptions::new());
+    let port = args.through_port.then(|| serve().expect("a free port"));
+    let mut load = if let Some(port) = &port {
+        let address = port.local_addr().to_string();
+        TaskLoad::typed_client(node, &address, args.inflight, args.payload).calling(call)
+    } else if args.typed {
+        TaskLoad::typed(node, args.inflight, args.payload).calling(call)
     } else if args.sessions {
         TaskLoad::in_session(node, args.inflight, args.payload)
     } else {
         TaskLoad::new(node, args.inflight, args.payload)
     };
     load.workers = args.workers;
+    load.watches = args.watches;
     print_reports(args, || {
         load.run(args.warm_up);
         let start = Counters::read(vec![node.status()], dir);

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Compares the latency of ringraft with that of Aeron Cluster, or of its own settings and builds.
+"""Compares ringraft with Aeron Cluster, with openraft, or with its own settings and builds.
 
     benches/peers/latency.py
     benches/peers/latency.py --disks fast --loads one,10000/s --ringraft per-stage,park
     benches/peers/latency.py --aeron none --older /tmp/before --quota 1.2 --seconds 1
+    benches/peers/latency.py --disks disk --loads typed --ringraft follower,watches --aeron none --openraft all
 
 The systems take turns in short slices, on kept clusters and in a random order. A ratio is the median
 of the rounds' ratios. A second copy of ringraft is the control: if it differs from the first one by
@@ -19,12 +20,13 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 sys.dont_write_bytecode = True
 
 from harness import machine, tools
-from harness.peers import aeron
+from harness.peers import aeron, openraft
 from harness.processes import Failed
 from harness.slices import disks, ratios
 from harness.slices.clusters import (
@@ -33,6 +35,7 @@ from harness.slices.clusters import (
     Cluster,
     Figures,
     Load,
+    OpenraftCluster,
     Ringraft,
 )
 
@@ -41,7 +44,17 @@ type Slices = dict[str, list[Figures]]
 DEFAULT, CONTROL = "ringraft", "ringraft, a second copy"
 OPEN_LOOP_LIMIT = 16384
 LOADS = {"one": Load(1), "idle": Load(0), "64": Load(64), "peak": Load(16384), "long": Load(64, payload=64 << 10), "groups": Load(4096, groups=64)}
-# The slices of each of Aeron's settings before the best ones are chosen.
+# Tasks that each await one request. openraft takes part in those that write.
+TASKS = {
+    "session": Load(4096, tasks="--sessions"),
+    "typed": Load(4096, tasks="--typed"),
+    "typed-12000": Load(12000, tasks="--typed"),
+    "typed-one": Load(1, tasks="--typed"),
+    "typed-reads": Load(4096, tasks="--typed --call read"),
+    "stale-read": Load(1, tasks="--typed --call stale-read"),
+}
+LOADS |= TASKS
+# The slices of each of a peer's settings before the best ones are chosen.
 TRIAL_ROUNDS = 3
 JVM_WARM_UP = [Load(16384), Load(OPEN_LOOP_LIMIT, 100_000), Load(1)]
 JVM_WARM_UP_SECONDS = 3
@@ -57,6 +70,7 @@ def arguments() -> argparse.Namespace:
     add_list("--loads", "one,1000/s,10000/s,100000/s", f"N/s, or {', '.join(LOADS)}")
     add_list("--ringraft", "submit-thread,flush-thread", f"further settings, or none. A setting joins some of these words by +: {', '.join(WORDS)}")
     add_list("--aeron", ",".join(aeron.CANDIDATES), "the settings among which Aeron's best is chosen, or none")
+    add_list("--openraft", "none", "the same for openraft, or all; needs --disks disk and loads of tasks that write")
     parser.add_argument("--rounds", type=int, default=ratios.MIN_ROUNDS + 1, help="(default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.3, help="the length of a slice (default: %(default)s)")
     parser.add_argument("--binaries", metavar="DIR", help="take ringraft's load from here, and do not build it")
@@ -67,9 +81,11 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--json", metavar="FILE", help="write the figures of all slices into this file too")
     args = parser.parse_args()
     args.ringraft = list(dict.fromkeys(args.ringraft + ["older"] * bool(args.older)))
+    args.openraft = openraft.CANDIDATES if args.openraft == ["all"] else args.openraft
     words = [word for setting in args.ringraft for word in setting.split("+")]
     unknown = [it for it in args.disks if it not in disks.NAMES] + [it for it in args.loads if not load_of(it)]
     unknown += [it for it in words if it not in WORDS] + [it for it in args.aeron if not aeron.is_setting(it)]
+    unknown += [it for it in args.openraft if not openraft.is_setting(it)]
     if unknown:
         parser.error(f"unknown: {', '.join(unknown)}. --help lists the disks, loads and settings")
     if args.rounds < ratios.MIN_ROUNDS or not 0.1 <= args.seconds <= 10:
@@ -79,8 +95,12 @@ def arguments() -> argparse.Namespace:
     if args.quota is not None and (args.quota < 0.1 or args.aeron):
         parser.error("--quota must be at least 0.1, and needs --aeron none")
     # Aeron's peak needs the care for its page cache that `run` takes.
-    if args.aeron and (lacking := {"idle", "peak", "long", "groups"} & set(args.loads)):
+    if args.aeron and (lacking := {"idle", "peak", "long", "groups", *TASKS} & set(args.loads)):
         parser.error(f"--loads {','.join(lacking)} needs --aeron none")
+    if args.openraft and (args.disks != ["disk"] or not all(it in TASKS and "--call" not in TASKS[it].tasks for it in args.loads)):
+        parser.error("--openraft needs --disks disk, and only loads of tasks that write")
+    if {"watches", "client"} & set(words) and not all(it in TASKS and "--typed" in TASKS[it].tasks for it in args.loads):
+        parser.error("the settings `watches` and `client` need loads of a typed service")
     return args
 
 
@@ -106,19 +126,22 @@ def start_jvm(args: argparse.Namespace, stack: contextlib.ExitStack) -> aeron.Jv
     return jvm
 
 
-def best_of_aeron(args: argparse.Namespace, jvm: aeron.Jvm, load: Load, on: disks.Disks) -> list[str]:
-    """The two settings with the lowest p50 in a short trial."""
+def best_of(settings: list[str], start: Callable[[str, contextlib.ExitStack], Cluster]) -> list[str]:
+    """The two settings of a peer with the lowest p50 in a short trial."""
     p50s = {}
-    for setting in args.aeron if len(args.aeron) > 2 else []:
+    for setting in settings if len(settings) > 2 else []:
         with contextlib.ExitStack() as stack:
-            trial = ratios.take_turns({setting: AeronCluster(jvm, setting, load, args.seconds, on, stack)}, TRIAL_ROUNDS)
+            trial = ratios.take_turns({setting: start(setting, stack)}, TRIAL_ROUNDS)
         p50s[setting] = ratios.middle(trial[setting], "p50_us")
-    return sorted(args.aeron, key=lambda it: p50s.get(it, 0))[:2]
+    return sorted(settings, key=lambda it: p50s.get(it, 0))[:2]
 
 
 def compare(args: argparse.Namespace, jvm: aeron.Jvm | None, load: Load, on: disks.Disks) -> Slices:
+    def start_peer(setting: str, stack: contextlib.ExitStack) -> Cluster:
+        return AeronCluster(jvm, setting, load, args.seconds, on, stack) if jvm else OpenraftCluster(setting, load, args.seconds, on, stack)
+
     settings = {DEFAULT: "", CONTROL: ""} | {f"ringraft: `{it}`": it for it in args.ringraft}
-    chosen = best_of_aeron(args, jvm, load, on) if jvm else []
+    peer, chosen = "Aeron" if jvm else "openraft", best_of(args.aeron or args.openraft, start_peer)
     clusters: dict[str, Cluster] = {}
     with contextlib.ExitStack() as stack:
         with on.at_full_speed():
@@ -127,8 +150,7 @@ def compare(args: argparse.Namespace, jvm: aeron.Jvm | None, load: Load, on: dis
                 words = setting.split("+") if setting else []
                 program = os.path.join(args.older if "older" in words else args.binaries, "load")
                 clusters[name] = Ringraft(os.path.abspath(program), words, args.quota).start(load, args.seconds, on, stack)
-            if jvm:
-                clusters |= {f"Aeron: `{it}`": AeronCluster(jvm, it, load, args.seconds, on, stack) for it in chosen}
+            clusters |= {f"{peer}: `{it}`": start_peer(it, stack) for it in chosen}
         clusters = {name: clusters[name] for name in settings} | clusters
         os.sync()
         if args.beside_busy:
@@ -140,8 +162,8 @@ def compare(args: argparse.Namespace, jvm: aeron.Jvm | None, load: Load, on: dis
 
 
 def rows(title: str, slices: Slices) -> list[str]:
-    """The ratios are to Aeron's better setting for each figure, or else to the default of ringraft."""
-    references = [it for name, it in slices.items() if name.startswith("Aeron")] or [slices[DEFAULT]]
+    """The ratios are to the peer's better setting for each figure, or else to the default of ringraft."""
+    references = [it for name, it in slices.items() if not name.startswith(DEFAULT)] or [slices[DEFAULT]]
 
     def cell(own: list[Figures], key: str, digits: int) -> str:
         best = (max if key == "ops_per_s" else min)(references, key=lambda it: ratios.middle(it, key))
@@ -164,6 +186,8 @@ def main(stack: contextlib.ExitStack) -> None:
         say("building ringraft ...")
         tools.build_own()
         args.binaries = os.path.dirname(tools.own_example("load"))
+    if args.openraft and not openraft.OpenRaft().is_built():
+        openraft.OpenRaft().install()
     facts = machine.facts(args.data)
     measured: dict[str, Slices] = {}
     noisy = []

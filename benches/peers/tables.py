@@ -64,8 +64,6 @@ def command_of(name: str, is_quick: bool) -> str:
             command = re.sub(rf"{option} \S+", f"{option} {value}", command)
         if re.search(r"--only \S*aeron", command):
             command += " --aeron inline-park"
-        if re.search(r"--only \S*openraft", command):
-            command += " --openraft single+gather"
     return command
 
 
@@ -75,6 +73,7 @@ def measure(command: str, binaries: Path) -> str:
     argv = {
         "measure": [f"{examples}/measure", *options, "--json"],
         "benches/peers/run": [program, *options, "--json", f"--binaries={examples}"],
+        "benches/peers/latency.py": [program, *options, f"--binaries={examples}"],
     }.get(program, [program, *options, f"--binaries={binaries}"])
     with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
         try:

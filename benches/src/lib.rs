@@ -34,6 +34,6 @@ pub use remote::RemoteLoad;
 pub use shape::Shape;
 pub use stats::{IntervalStats, RequestStats};
 pub use tally::{Tally, TallyCommand};
-pub use tasks::TaskLoad;
+pub use tasks::{TaskLoad, TypedCall};
 pub use wait::{leader_of, until};
 pub use warm::WarmCluster;

@@ -1,4 +1,4 @@
-//! The load of an async program: Tokio tasks that each await one command at a time.
+//! The load of an async program: Tokio tasks that each await one request at a time.
 //!
 //! `benches/peers/rust/openraft/src/load.rs` puts the same load on openraft.
 
@@ -6,10 +6,12 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringraft::Node;
 use ringraft::error::ProposeError;
+use ringraft::feed::Position;
 use ringraft::session::SharedSession;
-use ringraft::typed::Replica;
+use ringraft::typed::{Client, Replica};
+use ringraft::{Consistency, Node};
+use ringraft_client::Options;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
@@ -25,12 +27,24 @@ thread_local! {
     static WRITES: RefCell<RequestStats> = RefCell::default();
 }
 
-/// The call that the tasks make.
+/// The interface that the tasks call.
 #[derive(Clone)]
 enum Door {
     Node,
     Session(SharedSession),
-    Typed(Replica<Tally>, Arc<TallyCommand>),
+    Replica(Replica<Tally>),
+    Client(Client<Tally>),
+}
+
+/// The call that the tasks make of a typed service.
+#[derive(Clone, Copy)]
+pub enum TypedCall {
+    Propose,
+    /// A command that emits an event.
+    Emit,
+    Read(Consistency),
+    /// Only on a replica.
+    View,
 }
 
 #[derive(Clone)]
@@ -39,6 +53,12 @@ pub struct TaskLoad {
     door: Door,
     tasks: usize,
     command: Arc<[u8]>,
+    /// The same bytes as a query, and in a typed command.
+    text: String,
+    typed_command: Arc<TallyCommand>,
+    call: TypedCall,
+    /// The watches of the replica, each of which has a further task.
+    pub watches: usize,
     /// The threads of the runtime. One by default, like the thread of the other loads.
     pub workers: usize,
 }
@@ -51,6 +71,10 @@ impl TaskLoad {
             door: Door::Node,
             tasks,
             command: vec![0x5a; payload].into(),
+            text: "x".repeat(payload),
+            typed_command: TallyCommand::Add("x".repeat(payload), 1).into(),
+            call: TypedCall::Propose,
+            watches: 0,
             workers: 1,
         }
     }
@@ -66,12 +90,28 @@ impl TaskLoad {
     /// Like [`new`](Self::new), but the tasks share a `Replica`, and a command has a text of
     /// `payload` bytes and a number. The cluster must run [`Tally`].
     pub fn typed(node: &Node, tasks: usize, payload: usize) -> Self {
-        let replica = Replica::new(node.with_timeout(SESSION_TIMEOUT));
-        let command = TallyCommand::Add("x".repeat(payload), 1);
         Self {
-            door: Door::Typed(replica, command.into()),
+            door: Door::Replica(Replica::new(node.with_timeout(SESSION_TIMEOUT))),
             ..Self::new(node, tasks, payload)
         }
+    }
+
+    /// Like [`typed`](Self::typed), but the tasks share a `Client` of the node's port at `address`.
+    pub fn typed_client(node: &Node, address: &str, tasks: usize, payload: usize) -> Self {
+        let options = Options::new().max_pending_bytes(1 << 30);
+        Self {
+            door: Door::Client(Client::new([address], &options).expect("a client")),
+            ..Self::new(node, tasks, payload)
+        }
+    }
+
+    /// Lets the tasks of a typed service make this call.
+    #[must_use]
+    pub fn calling(mut self, call: TypedCall) -> Self {
+        if matches!(call, TypedCall::Emit) {
+            self.typed_command = TallyCommand::Emit(self.text.clone()).into();
+        }
+        Self { call, ..self }
     }
 
     /// Lets the tasks begin commands for this long, and waits for the last ones.
@@ -100,6 +140,9 @@ impl TaskLoad {
             .expect("a runtime");
         let (load, begin, cpu) = (Arc::new(self.clone()), Instant::now(), cpu_seconds());
         runtime.block_on(async {
+            for _ in 0..self.watches {
+                tokio::spawn(load.clone().watch());
+            }
             let tasks = (0..self.tasks).map(|_| load.clone().task(goes_on));
             JoinSet::from_iter(tasks).join_all().await
         });
@@ -114,11 +157,23 @@ impl TaskLoad {
         }
     }
 
+    /// Takes the events until the runtime ends.
+    async fn watch(self: Arc<Self>) {
+        let Door::Replica(replica) = &self.door else {
+            panic!("only a replica has watches");
+        };
+        let watch = replica.watch(Position::at(self.node.applied() + 1)).await;
+        let mut watch = watch.expect("the node has that position");
+        loop {
+            std::hint::black_box(watch.next().await.expect("the watch keeps up"));
+        }
+    }
+
     /// A command begins when the one before it ends, so it costs one reading of the clock.
     async fn task(self: Arc<Self>, goes_on: impl Fn(u64, Instant) -> bool) {
         let (mut done, mut begin) = (0, Instant::now());
         while goes_on(done, begin) {
-            let has_succeeded = self.propose().await;
+            let has_succeeded = self.request().await;
             let end = Instant::now();
             WRITES.with_borrow_mut(|writes| {
                 if has_succeeded {
@@ -133,14 +188,25 @@ impl TaskLoad {
         }
     }
 
-    /// Returns whether the command has succeeded. A refused one is proposed again, which counts
-    /// towards its latency.
-    async fn propose(&self) -> bool {
-        match &self.door {
-            Door::Session(session) => return session.propose(&self.command).await.is_ok(),
-            Door::Typed(replica, command) => return replica.propose(command).await.is_ok(),
-            Door::Node => {}
+    /// Returns whether the request has succeeded.
+    async fn request(&self) -> bool {
+        let (command, text) = (&self.typed_command, &self.text);
+        match (&self.door, self.call) {
+            (Door::Node, _) => self.propose_on_node().await,
+            (Door::Session(session), _) => session.propose(&self.command).await.is_ok(),
+            (Door::Replica(it), TypedCall::Read(level)) => it.read(text, level).await.is_ok(),
+            (Door::Replica(it), TypedCall::View) => {
+                it.view(Consistency::Linearizable).await.is_ok()
+            }
+            (Door::Replica(it), _) => it.propose(command).await.is_ok(),
+            (Door::Client(it), TypedCall::Read(level)) => it.read(text, level).await.is_ok(),
+            (Door::Client(_), TypedCall::View) => panic!("only a replica has views"),
+            (Door::Client(it), _) => it.propose(command).await.is_ok(),
         }
+    }
+
+    /// A refused command is proposed again, which counts towards its latency.
+    async fn propose_on_node(&self) -> bool {
         loop {
             let result = match self.node.propose(&self.command) {
                 Ok(pending) => pending.await,

@@ -1,4 +1,4 @@
-"""Models of machines on which each node has a disk of its own: the data is on tmpfs, and a flush sleeps or takes no time.
+"""Models of machines on which each node has a disk of its own: the data is on tmpfs, and a flush sleeps.
 
 On one real disk, the flushes of three nodes wait for each other, and a virtual disk also takes their CPU time.
 """
@@ -22,20 +22,17 @@ class Model(NamedTuple):
     @property
     def description(self) -> str:
         """The model in words, for the conditions of a figure."""
-        flush = f"sleeps {self.flush_us} µs" if self.flush_us else "takes no time"
-        return f"a MODEL of a disk for each node: tmpfs, and a flush {flush}"
+        return f"a MODEL of a disk for each node: tmpfs, and a flush sleeps {self.flush_us} µs"
 
     @property
     def environment(self) -> dict[str, str]:
         """The variables that put a program on the model."""
-        return {"LD_PRELOAD": LIBRARY} if self.flush_us else {}
+        return {"LD_PRELOAD": LIBRARY}
 
 
 # A flush of a network disk, or of an SSD whose cache has no protection against power loss, takes
 # about so long.
 TIMERS = Model("own disks (a model)", 500)
-# The limit of an ever faster disk, on which only the software's own latency remains.
-FAST = Model("a fast disk (a model)", 0)
 
 
 def prepare(data: str, model: Model) -> None:
@@ -43,8 +40,7 @@ def prepare(data: str, model: Model) -> None:
     kind, _ = machine.file_system(data)
     if kind != "tmpfs":
         raise machine.Unsuitable(f"{data} is on {kind}: a model of disks needs --data with a directory on tmpfs")
-    if model.flush_us:
-        tools.build_c("own_disks.c", LIBRARY, "-shared", "-fPIC", f"-DFLUSH_US={model.flush_us}")
+    tools.build_c("own_disks.c", LIBRARY, "-shared", "-fPIC", f"-DFLUSH_US={model.flush_us}")
 
 
 def check(figures: dict[str, Any], flush_us: int) -> None:

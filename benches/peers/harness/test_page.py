@@ -9,7 +9,7 @@ from typing import Any
 from harness import chart, page_cache, report, tools
 from harness.catalog import AERON, OPENRAFT, PEERS
 from harness.page import pages, render
-from harness.page.parts import HEADLINES, PARTS
+from harness.page.parts import HEADLINES, PARTS, SLICE_HEADLINES
 from harness.peers import aeron, base, limits, openraft, ringraft
 
 OURS, FLOOR = PEERS[0], limits.Floor()
@@ -148,3 +148,5 @@ class Pages(unittest.TestCase):
             with self.subTest(line.load):
                 words = PARTS[line.part].command.replace(",", " ").split()
                 self.assertLessEqual({line.case, line.system}, set(words))
+        readme = Path(tools.ROOT, "README.md").read_text(encoding="utf-8")
+        self.assertEqual([it.title for it in SLICE_HEADLINES if it.title not in readme], [])

@@ -1,5 +1,6 @@
 """A program that stays between its measurements: it prints a report, and waits for a line of input."""
 
+import contextlib
 import fcntl
 import json
 import select
@@ -27,7 +28,9 @@ def await_start(process: subprocess.Popen[bytes], seconds: float) -> None:
 def next_report(process: subprocess.Popen[bytes], request: str, seconds: float) -> dict[str, Any]:
     """Sends a line, and returns the next JSON object of the output. Its `error` is the line before it. The pipes must have no buffers."""
     assert process.stdin and process.stdout
-    process.stdin.write(f"{request}\n".encode())
+    # A driver that has exited has left the reason in its output.
+    with contextlib.suppress(BrokenPipeError):
+        process.stdin.write(f"{request}\n".encode())
     output = ""
     while select.select([process.stdout], [], [], seconds)[0] and (line := process.stdout.readline()):
         if line.startswith(b"{"):

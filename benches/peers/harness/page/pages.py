@@ -10,8 +10,8 @@ import textwrap
 from pathlib import Path
 
 from harness import chart
-from harness.page import render
-from harness.page.parts import HEADLINES, PARTS, PLOTTED
+from harness.page import render, slices
+from harness.page.parts import HEADLINES, PARTS, PLOTTED, SLICE_HEADLINES
 
 PAGES = ["README.md", "docs/performance.md", "benches/peers/details.md"]
 PLOT = "docs/latency.svg"
@@ -67,7 +67,8 @@ def draw(root: Path) -> dict[Path, str]:
         blocks["setup"] = f"The figures are of {origins[newest]}{exception}."
     versions = {name: setup["version"] for name, setup in setups.items() if origins[name] != origins[newest]}
     headlines = [line._replace(load=f"{line.load} ({versions[line.part]})") if line.part in versions else line for line in HEADLINES]
-    blocks["headline"] = render.headline(headlines, outputs)
+    of_slices = [line._replace(title=f"{line.title} ({versions[line.part]})") if line.part in versions else line for line in SLICE_HEADLINES]
+    blocks["headline"] = render.headline(headlines, outputs, [slices.headline(line, outputs.get(line.part, "")) for line in of_slices])
 
     def fill(block: re.Match[str]) -> str:
         return f"<!-- table {block[1]} -->\n\n{blocks.get(block[1]) or EMPTY}\n\n<!-- end -->"

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from harness.page import render
+from harness.page import render, slices
 from harness.page.render import Headline, figures
 
 
@@ -14,6 +14,7 @@ class Part(NamedTuple):
 
 
 RUN = "benches/peers/run"
+SLICES = "benches/peers/latency.py"
 ROUNDS = "--rounds 3 --seconds 5"
 SETTLED = f"{ROUNDS} --warm-up 3"
 # Aeron gets the best of its settings, so our best documented one stands beside our default.
@@ -29,6 +30,11 @@ ZOOKEEPER = render.servers("ringraft-zookeeper", "ZooKeeper")
 
 PARTS = {
     # The low rates come first, because a disk may be slow after much data.
+    "light-loads": Part(
+        f"{SLICES} --disks disk,cloud,fast --loads one,1000/s,10000/s,100000/s --ringraft submit-thread,flush-thread --seconds 0.2",
+        slices.latencies,
+        "--disks disk --loads one --seconds 0.1",
+    ),
     "cloud": Part(
         f"{RUN} {AERON} --model-disks 500 {SETTLED} --cases rate-10000",
         render.systems,
@@ -36,11 +42,6 @@ PARTS = {
     ),
     "timers": Part(
         f"{RUN} {AERON} --own-disks {SETTLED} --cases rate-10000",
-        render.systems,
-        f"{QUICK_WARM_UP} --cases rate-300",
-    ),
-    "fast-disk": Part(
-        f"{RUN} {AERON} --fast-disk {BRIEF} --cases rate-10000,rate-100000",
         render.systems,
         f"{QUICK_WARM_UP} --cases rate-300",
     ),
@@ -65,9 +66,9 @@ PARTS = {
         f"{QUICK_WARM_UP} --cases replicated-4096-512",
     ),
     "tasks": Part(
-        f"{RUN} --only openraft {BRIEF} --cases tasks-1,tasks-1-sessions,tasks-4096,tasks-4096-sessions,tasks-4096-typed",
-        render.systems,
-        QUICK_WARM_UP,
+        f"{SLICES} --disks disk --loads session,typed,typed-12000,typed-one --ringraft follower --aeron none --openraft all",
+        slices.rates,
+        "--loads typed --openraft single+gather",
     ),
     "libraries": Part(
         f"{RUN} --only jraft,etcd,dragonboat,hashicorp {ROUNDS} --warm-up 2,jraft=20 --cases replicated-16-1024",
@@ -111,8 +112,13 @@ PLOTTED = "latency"
 HEADLINES = [
     Headline("commits/s, 16,384 in flight", "writes", "replicated-16-16384"),
     Headline("commits/s, 8,192 commands of 256 B in flight", "sizes", "replicated-256-8192"),
-    Headline("commits/s, 4,096 async tasks", "tasks", "tasks-4096", "openraft"),
     Headline("commits/s, 1,024 in flight", "libraries", "replicated-16-1024", "jraft"),
-    Headline("p50 / p99 in ms, 1 in flight", "latency", "replicated-16-1"),
-    Headline("p50 / p99 in ms, at 10,000 commits/s", "latency", "rate-10000"),
+]
+# Its further rows.
+SLICE_HEADLINES = [
+    slices.Headline("commits/s, 4,096 async tasks on a typed `Replica`", "tasks", "disk", "typed"),
+    slices.Headline("p50 / p99 in ms, at 10,000 commits/s", "light-loads", "disk", "10000/s"),
+    slices.Headline("p50 / p99 in ms, 1 in flight", "light-loads", "disk", "one"),
+    slices.Headline("the same with the submit thread, which most kernels need", "light-loads", "disk", "one", "submit-thread"),
+    slices.Headline("the same without io_uring, as in most containers", "light-loads", "disk", "one", "flush-thread"),
 ]

@@ -206,7 +206,7 @@ def _best(rows: list[Row], figure: str) -> Row:
     return min(rows, key=lambda row: (not row.get("held", True), sign * row[figure]["median"]))
 
 
-def headline(lines: Sequence[Headline], outputs: dict[str, str]) -> str:
+def headline(lines: Sequence[Headline], outputs: dict[str, str], further_rows: Sequence[list[str]] = ()) -> str:
     """The README's table, from the output of `run --json` for each part. A line without both results gives no row."""
     rows = []
     for load, part, case, system in lines:
@@ -219,6 +219,7 @@ def headline(lines: Sequence[Headline], outputs: dict[str, str]) -> str:
             ours = " / ".join(_median(own, figure) for figure in shown)
             theirs = " / ".join(map(_median, best, shown))
             rows.append([load, best[0]["peer"].partition(",")[0], theirs, ours, _verdicts(own, best[0], best[-1])])
+    rows += filter(None, further_rows)
     if not rows:
         return ""
     text = table(["load", "compared with", "other system", "ringraft", "ringraft is"], rows, 2)

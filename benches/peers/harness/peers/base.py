@@ -162,7 +162,7 @@ class Peer:
     is_limit = False
     # Seconds of load before the measured window, or None if `--warm-up` does not apply to it.
     warm_up: Optional[int] = None
-    # The model of a run with `--own-disks` or `--fast-disk`.
+    # The model of a run with `--own-disks`.
     tmpfs: Optional[own_disks.Model] = None
     # The disks of a run with `--model-disks`.
     disks: Optional[ModelDisks] = None

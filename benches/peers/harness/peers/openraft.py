@@ -20,6 +20,12 @@ def is_setting(name: str) -> bool:
     return threads in THREADS and len(WORDS.keys() & words) == len(words)
 
 
+def flags(setting: str) -> list[str]:
+    """The driver's flags for a setting."""
+    threads, *words = setting.split("+")
+    return ["--threads", threads, *(flag for word in words for flag in WORDS[word])]
+
+
 class OpenRaft(Tuned, base.RustPeer):
     """openraft with raft-log: three nodes in one process."""
 
@@ -34,8 +40,7 @@ class OpenRaft(Tuned, base.RustPeer):
         super().__init__(CANDIDATES)
 
     def drive(self, case: base.Case, setting: str, seconds: float, processes: Processes) -> Figures:
-        threads, *words = setting.split("+")
         argv = [tools.rust_driver(self.package), "--data", processes.directory, *base.shape(case, seconds), "--warm", case.warm_up]
-        argv += ["--threads", threads, *(flag for word in words for flag in WORDS[word])]
+        argv += flags(setting)
         figures: Figures = base.last_json(processes.run(argv, case.warm_up + seconds + SPARE_SECONDS))
         return figures

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from harness.peers import aeron
+from harness import tools
+from harness.peers import aeron, openraft
 from harness.peers.ringraft import IDLE_STRATEGIES, LAYOUTS
 from harness.processes import Failed, Processes
 from harness.slices.disks import Disks
@@ -23,6 +24,9 @@ SPARE_SECONDS = 90
 WORDS = {name: flags for name, flags in LAYOUTS.items() if name != "driven"} | {
     "park": IDLE_STRATEGIES["park"],
     "flush-thread": ["--flush", "thread"],
+    "follower": ["--follower"],
+    "watches": ["--watches", "100"],
+    "client": ["--through-port"],
     "submit-thread": [],
     "older": [],
 }
@@ -36,6 +40,8 @@ class Load:
     rate: int = 0
     payload: int = 16
     groups: int = 1
+    # The further flags of `load` for a load of async tasks.
+    tasks: str = ""
 
     def flags(self, seconds: float) -> list[str]:
         given = {"--inflight": self.inflight, "--payload": self.payload, "--seconds": seconds}
@@ -60,6 +66,7 @@ class Ringraft:
     def start(self, load: Load, seconds: float, disks: Disks, stack: contextlib.ExitStack) -> Cluster:
         directories = disks.new_directories(stack)
         argv = [self.program, "--json", "--on-request", "--until-direct", "--warm-up", str(WARM_UP_SECONDS), *load.flags(seconds)]
+        argv += ["--tasks", *load.tasks.split()] if load.tasks else []
         argv += ["--disks", ",".join(directories), *(flag for word in self.words for flag in WORDS[word])]
         if "submit-thread" in self.words:
             # The kernel then names a version without the fix for freezes.
@@ -120,8 +127,24 @@ class AeronCluster:
         self.options += ["--keep", name]
 
     def measure(self) -> Figures:
-        report = self._ask()
-        return {key: report[key] for key in ("p50_us", "p99_us", "ops_per_s")} | {"cores": report["cpu_s_per_1k_ops"] * report["ops_per_s"] / 1000}
+        return _figures_of_peer(self._ask())
 
     def _ask(self, *options: str) -> Figures:
         return next_report(self.jvm.process, "\t".join([*self.options, *options]), SPARE_SECONDS)
+
+
+class OpenraftCluster:
+    """Its three nodes share the first disk."""
+
+    def __init__(self, setting: str, load: Load, seconds: float, disks: Disks, stack: contextlib.ExitStack) -> None:
+        directory = disks.new_directories(stack)[0]
+        argv = [tools.rust_driver(openraft.OpenRaft.package), "--on-request", "--data", directory, "--warm", str(WARM_UP_SECONDS)]
+        self.process = stack.enter_context(Processes(directory)).start("openraft", argv + load.flags(seconds) + openraft.flags(setting), piped=True)
+        await_start(self.process, SPARE_SECONDS)
+
+    def measure(self) -> Figures:
+        return _figures_of_peer(next_report(self.process, "", SPARE_SECONDS))
+
+
+def _figures_of_peer(report: Figures) -> Figures:
+    return {key: report[key] for key in ("p50_us", "p99_us", "ops_per_s")} | {"cores": report["cpu_s_per_1k_ops"] * report["ops_per_s"] / 1000}

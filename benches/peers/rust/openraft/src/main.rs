@@ -21,9 +21,6 @@ use tokio::runtime::{Builder, Handle};
 use crate::log::Log;
 use crate::machine::{Command, Count};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 openraft::declare_raft_types!(Types: D = Command, R = u64);
 
 type Raft = openraft::Raft<Types, Count>;
@@ -67,6 +64,9 @@ struct Args {
     /// Sets `broadcast_submitted_on_append`, which sends entries sooner and in shorter batches.
     #[arg(long)]
     eager: bool,
+    /// Keeps the cluster, and measures once for each line of the input.
+    #[arg(long)]
+    on_request: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -106,7 +106,16 @@ fn main() -> Result<(), Failure> {
     } else {
         runtimes[0].clone()
     };
-    println!("{}", of_tasks.block_on(measure(&nodes, &args))?);
+    of_tasks.block_on(elect(&nodes))?;
+    let mut answered = 0;
+    let mut report = || of_tasks.block_on(measure(&nodes[0], &args, &mut answered));
+    if args.on_request {
+        for _ in std::io::stdin().lines() {
+            println!("{}", report()?);
+        }
+    } else {
+        println!("{}", report()?);
+    }
     for node in &nodes {
         of_tasks.block_on(node.raft.shutdown())?;
     }
@@ -156,13 +165,21 @@ async fn start_node(id: u64, args: &Args) -> Result<Node, Failure> {
 }
 
 /// The first node leads.
-async fn measure(nodes: &[Node], args: &Args) -> Result<serde_json::Value, Failure> {
-    let Node { raft, log, .. } = &nodes[0];
+async fn elect(nodes: &[Node]) -> Result<(), Failure> {
+    let raft = &nodes[0].raft;
     let members = BTreeMap::from_iter((1..).zip(nodes.iter().map(|it| it.member.clone())));
     raft.initialize(members).await?;
     let wait = raft.wait(Some(ELECTION_LIMIT));
     wait.applied_index_at_least(Some(1), "election").await?;
+    Ok(())
+}
 
+/// `answered` counts the commands of all measurements.
+async fn measure(
+    Node { raft, log, .. }: &Node,
+    args: &Args,
+    answered: &mut u64,
+) -> Result<serde_json::Value, Failure> {
     let command = Command::of_length(args.payload as usize);
     let warm = load::run(raft, &command, args.inflight, args.warm).await?;
     let flushes = log.flushes();
@@ -170,9 +187,9 @@ async fn measure(nodes: &[Node], args: &Args) -> Result<serde_json::Value, Failu
     let flushes = log.flushes() - flushes;
 
     let (done, us) = (stats.latency.len(), |it| stats.us(it));
-    let (answered, applied) = (warm.latency.len() + done + 1, raft.client_write(command));
-    let applied = applied.await?.data;
-    if applied != answered {
+    *answered += warm.latency.len() + done + 1;
+    let applied = raft.client_write(command).await?.data;
+    if applied != *answered {
         return Err(format!("{answered} commands were answered, and {applied} applied").into());
     }
     Ok(serde_json::json!({
