@@ -368,4 +368,16 @@ mod tests {
         drop(lock);
         disk.lock("LOCK").expect("free again");
     }
+
+    #[test]
+    fn a_lock_replaces_an_earlier_id_of_any_length() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (disk, path) = (Disk::new(dir.path()), dir.path().join("LOCK"));
+        for earlier in ["", "0\n", "12345678901234\n"] {
+            fs::write(&path, earlier).expect("written");
+            let _lock = disk.lock("LOCK").expect("free");
+            let found = fs::read_to_string(&path).expect("read");
+            assert_eq!(found, format!("{}\n", std::process::id()));
+        }
+    }
 }

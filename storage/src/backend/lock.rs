@@ -4,7 +4,8 @@
 //! Linux and macOS the standard library takes it with `flock`, as all earlier releases do.
 
 use std::fs::{self, TryLockError};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -32,11 +33,11 @@ enum Held {
 
 impl DiskLock {
     /// Locks the file exclusively, and writes the id of this process into it.
-    pub(super) fn exclusive(mut file: fs::File) -> Result<Self, LockError> {
+    pub(super) fn exclusive(file: fs::File) -> Result<Self, LockError> {
         for _ in 0..ATTEMPTS {
             if is_acquired(|| file.try_lock())? {
                 // The id only improves error messages, and a full disk must not prevent a start.
-                let _ = (file.set_len(0)).and_then(|()| writeln!(file, "{}", std::process::id()));
+                let _ = write_process_id(&file);
                 return Ok(Self(Held::File(file)));
             }
             drop(Self::share(file.try_clone().map_err(LockError::Io)?)?);
@@ -96,6 +97,20 @@ impl Drop for DiskLock {
             Held::Map { .. } => {}
         }
     }
+}
+
+/// Replaces the content of a lock file in place. A truncation to 0 bytes would free the file's
+/// block, and make ext4 write the new block when the file is closed. A host would wait for that
+/// once for each of thousands of groups.
+fn write_process_id(file: &fs::File) -> io::Result<()> {
+    let line = format!("{}\n", std::process::id());
+    let written = file.write_all_at(line.as_bytes(), 0);
+    // After a failed write, the file must not name an earlier process.
+    let len = written.as_ref().map_or(0, |()| line.len() as u64);
+    if len < file.metadata()?.len() {
+        file.set_len(len)?;
+    }
+    written
 }
 
 /// Calls `try_lock`, and again if a signal interrupts it. `false`: another open file holds a lock
