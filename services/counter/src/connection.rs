@@ -61,6 +61,8 @@ struct Submitted {
     consistency: Consistency,
     offset: u64,
     len: u32,
+    /// The length of a job's request. The scheduler has those bytes, so `len` is 0.
+    job_bytes: u32,
 }
 
 #[derive(Debug)]
@@ -87,6 +89,8 @@ pub struct Connection {
     /// The encoded commands of `pending`, and how many bytes were removed before them.
     commands: Vec<u8>,
     commands_start: u64,
+    /// The total length of the requests of the outstanding jobs.
+    job_bytes: usize,
     pub pending_reads: usize,
     pub pending_writes: usize,
     /// How many requests in `pending` are in flight, and how many were refused.
@@ -142,6 +146,7 @@ impl Connection {
             front: 0,
             commands: Vec::new(),
             commands_start: 0,
+            job_bytes: 0,
             pending_reads: 0,
             pending_writes: 0,
             in_flight: 0,
@@ -166,7 +171,7 @@ impl Connection {
             && !self.is_administering
             && self.locals.is_empty()
             && self.socket.unsent() + self.pending_reply_bytes < MAX_REPLY_BYTES
-            && self.commands.len() < MAX_COMMAND_BYTES
+            && self.commands.len() + self.job_bytes < MAX_COMMAND_BYTES
     }
 
     /// Approximate memory use in bytes.
@@ -176,6 +181,7 @@ impl Connection {
             + self.socket.out.capacity()
             + self.pending_reply_bytes
             + self.commands.capacity()
+            + self.job_bytes
             + self.pending.capacity() * size_of::<Pending>()
             + self.parser.memory()
             + self.client.memory()
@@ -226,6 +232,7 @@ impl Connection {
             consistency: self.client.reads,
             offset: self.commands_start + self.commands.len() as u64,
             len: command.len() as u32,
+            job_bytes: 0,
         };
         self.commands.extend_from_slice(command);
         self.pending.push_back(Pending::InFlight(submitted));
@@ -235,7 +242,11 @@ impl Connection {
 
     /// Adds an entry for a job. Its bytes count here, like those of a command.
     pub fn submitted_job(&mut self, request: &[u8]) {
-        self.submitted(false, false, request);
+        self.submitted(false, false, &[]);
+        if let Some(Pending::InFlight(submitted)) = self.pending.back_mut() {
+            submitted.job_bytes = request.len() as u32;
+            self.job_bytes += request.len();
+        }
         self.has_jobs = true;
     }
 
@@ -437,6 +448,7 @@ impl Connection {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         *self.pending_of_kind(submitted.is_read) -= 1;
+        self.job_bytes -= submitted.job_bytes as usize;
         // An `EXEC` that ends with an error does not execute them.
         self.locals.clear();
         if at > 0 {
@@ -588,6 +600,21 @@ mod tests {
             "{start} bytes at the start, {end} at the end"
         );
         assert_eq!(connection.pending_reply_bytes, 0);
+    }
+
+    #[test]
+    fn the_requests_of_jobs_count_until_they_are_answered() {
+        let (mut connection, _client) = pair();
+        for _ in 0..2 {
+            assert!(connection.has_capacity());
+            connection.submitted_job(&vec![0; MAX_COMMAND_BYTES / 2]);
+        }
+        assert!(!connection.has_capacity() && connection.memory() > MAX_COMMAND_BYTES);
+        for number in [1, 0] {
+            connection.complete(number, |out| out.extend_from_slice(b":1\r\n"));
+            assert!(connection.has_capacity());
+        }
+        assert!(connection.memory() < 4096, "{} bytes", connection.memory());
     }
 
     #[test]

@@ -117,6 +117,11 @@ impl Keyspace {
         self.view(self.now_ms).get(key)
     }
 
+    /// Speeds up the lookups of these keys that follow.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.store.prefetch(keys);
+    }
+
     /// The keys that exist at `now_ms`, if that is not before the last entry.
     pub fn view(&self, now_ms: i64) -> View<'_> {
         View {

@@ -92,6 +92,13 @@ impl Shard {
         found.copied()
     }
 
+    /// Loads the record that [`find`](Self::find) would compare first into the processor's cache.
+    #[inline]
+    pub fn prefetch(&self, hash: u64) {
+        let first = self.table.iter_hash(hash).next();
+        std::hint::black_box(first.map(|it| self.record(*it).0[KEY_AT - 1]));
+    }
+
     #[inline]
     pub fn record(&self, offset: Offset) -> Record<'_> {
         Record::at(&self.records, offset)

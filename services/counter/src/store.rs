@@ -34,6 +34,8 @@ pub const SHARDS: usize = 4096;
 const POSITION_BITS: u32 = 48;
 const BITS_WITHIN_SHARD: u32 = POSITION_BITS - SHARDS.ilog2();
 const WRITE_BYTES: usize = 64 << 10;
+/// More keys than a processor has cache misses in flight.
+const PREFETCH_KEYS: usize = 32;
 
 #[derive(Debug)]
 enum Slot {
@@ -182,6 +184,25 @@ impl Store {
     pub fn get(&self, key: &[u8]) -> Option<Counter> {
         let (fixed, offset) = self.find(key);
         Some(self.shards[fixed.shard()].get().record(offset?).counter())
+    }
+
+    /// Loads the records of these keys into the processor's cache. A lookup has up to four cache
+    /// misses in a row. In a loop as short as the inner one here, those of several keys overlap.
+    pub fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) {
+        let mut hashes = [(FixedHash(0), 0); PREFETCH_KEYS];
+        loop {
+            let mut count = 0;
+            for (hash, key) in hashes.iter_mut().zip(&mut keys) {
+                *hash = (FixedHash(xxh3_64(key)), self.hasher.hash_one(key));
+                count += 1;
+            }
+            for (fixed, hash) in &hashes[..count] {
+                self.shards[fixed.shard()].get().prefetch(*hash);
+            }
+            if count < PREFETCH_KEYS {
+                return;
+            }
+        }
     }
 
     /// The keys of a shard, in an order that differs between nodes.

@@ -41,6 +41,9 @@ impl Counters {
                 });
             } else {
                 let read = Read::decode(part, SCRIPTS)?;
+                if let Read::Watch { keys } = read {
+                    self.keyspace.prefetch(keys.iter());
+                }
                 encode_part(reply, |out| self.read_for_job(read, now_ms, &mut cost, out));
             }
         }

@@ -799,6 +799,51 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
     }
 }
 
+#[test]
+fn a_result_that_is_almost_a_list_of_scalars_is_converted_as_a_whole() {
+    for (script, expected) in [
+        ("return {1.9, 'x', true, false}", "*4 :1 $1 x :1 $-1"),
+        ("return {}, 1", "*0"),
+        ("return {1, nil, 3}", "*1 :1"),
+        ("return {[2] = 2, [1] = 1, [0] = 0}", "*2 :1 :2"),
+        ("return {1, 2, x = 3}", "*2 :1 :2"),
+        ("return {1, 2, ok = 'fine'}", "+fine"),
+        ("return {1, {2}, type}", "*3 :1 *1 :2 $-1"),
+        ("return type", "$-1"),
+        ("return redis.call('echo', -tonumber('0'))", "$2 -0"),
+        (
+            "return redis.call('echo', 2 ^ 63)",
+            "$22 9.2233720368547758e+18",
+        ),
+        (
+            "return coroutine.wrap(function() \
+             return {redis.call('set', 'c', -7), redis.call('get', 'c'), redis.call('incr', 'c')} \
+             end)()",
+            "*3 +OK $2 -7 :-6",
+        ),
+    ] {
+        assert_eq!(scripts(&[script]), [expected], "{script}");
+    }
+    let long = "local t, s = {}, ('x'):rep(60000) for i = 1, 99 do t[i] = s end return t";
+    let reply = scripts(&[long]).remove(0);
+    // Under load, the time may end first.
+    assert!(reply.contains("for its reply") || reply.contains("1000 ms"));
+}
+
+#[test]
+fn a_command_takes_no_level_of_nested_calls_whatever_its_answer() {
+    let deepest = |command: &str| {
+        format!(
+            "local function nest(depth) redis.call({command}) \
+             local is_ok, deepest = pcall(nest, depth + 1) return is_ok and deepest or depth end \
+             return nest(1)"
+        )
+    };
+    let replies = scripts(&[&deepest("'exists', 'a'"), &deepest("'get', 'a'")]);
+    assert!(replies[0].starts_with(":19"), "{replies:?}");
+    assert_eq!(replies[0], replies[1]);
+}
+
 fn batch(read_write_sets: &[(u16, &[Operation<'_>])]) -> Vec<u8> {
     let mut entry = Vec::new();
     let (is_slow, lock_ms) = (false, 1000);

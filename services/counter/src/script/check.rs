@@ -50,7 +50,8 @@ pub fn check_scripts(
         };
         let is_applied = decisions.next().expect("a verdict") == [DONE];
         let mut reply = Vec::new();
-        write_answer(Answer::decode(&ran.executed[0].answer), &mut reply, resp3);
+        let answer = ran.answers().next().expect("a job has run");
+        write_answer(Answer::decode(answer), &mut reply, resp3);
         assert_eq!(skip_reply(&reply, resp3), Some(&[][..]), "{reply:?}");
         if is_applied { reply } else { Vec::new() }
     };

@@ -11,6 +11,15 @@ use crate::encoding::Keys;
 use crate::resp::Writer;
 use crate::script::run::{Limit, MAX_REPLY_DEPTH, Run};
 
+/// A value of Lua that has no parts.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Scalar<'a> {
+    Text(&'a [u8]),
+    Number(f64),
+    Boolean(bool),
+    Nil,
+}
+
 /// Formats a number as `%.17g` does in C.
 pub fn format_number(number: f64) -> String {
     const DIGITS: i32 = 17;
@@ -34,15 +43,20 @@ pub fn format_number(number: f64) -> String {
 }
 
 /// Appends an argument of a command. Returns false if the value cannot be one.
-pub fn push_argument(value: &Value, out: &mut Vec<u8>) -> bool {
+#[inline]
+pub fn push_argument(value: Scalar<'_>, out: &mut Vec<u8>) -> bool {
     match value {
-        Value::String(text) => out.extend_from_slice(&text.as_bytes()),
-        Value::Integer(number) if number.unsigned_abs() < 1 << 53 => {
-            out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
+        Scalar::Text(text) => out.extend_from_slice(text),
+        Scalar::Number(number) => {
+            let integer = number as i64;
+            // The bits tell -0 from 0.
+            if (integer as f64).to_bits() == number.to_bits() && integer.unsigned_abs() < 1 << 53 {
+                out.extend_from_slice(integer.format_into(&mut NumBuffer::new()).as_bytes());
+            } else {
+                out.extend_from_slice(format_number(number).as_bytes());
+            }
         }
-        Value::Integer(number) => out.extend_from_slice(format_number(*number as f64).as_bytes()),
-        Value::Number(number) => out.extend_from_slice(format_number(*number).as_bytes()),
-        _ => return false,
+        Scalar::Boolean(_) | Scalar::Nil => return false,
     }
     true
 }
@@ -107,21 +121,37 @@ pub fn write_result(
     depth: usize,
     reply: &mut Writer<'_>,
 ) -> mlua::Result<()> {
-    match value {
-        Value::String(text) => reply.bulk(&text.as_bytes()),
-        Value::Boolean(it) if run.resp3.get() => reply.boolean(*it),
-        Value::Boolean(true) => reply.integer(1),
-        // On a target with 32 bits, Lua's integers are narrower.
-        Value::Integer(number) => reply.integer(truncate(*number as f64)),
-        Value::Number(number) => reply.integer(truncate(*number)),
-        Value::Table(_) if depth == MAX_REPLY_DEPTH => return Err(run.exceed(Limit::Reply)),
-        Value::Table(table) => write_table(run, table, depth + 1, reply)?,
-        _ => reply.null(),
-    }
-    if reply.out.len() > run.budget.reply_bytes {
+    let fits = match value {
+        Value::String(text) => write_scalar(run, Scalar::Text(&text.as_bytes()), reply),
+        Value::Boolean(it) => write_scalar(run, Scalar::Boolean(*it), reply),
+        Value::Table(_) if depth == MAX_REPLY_DEPTH => false,
+        Value::Table(table) => {
+            write_table(run, table, depth + 1, reply)?;
+            reply.out.len() <= run.budget.reply_bytes
+        }
+        other => write_scalar(
+            run,
+            as_number(other).map_or(Scalar::Nil, Scalar::Number),
+            reply,
+        ),
+    };
+    if !fits {
         return Err(run.exceed(Limit::Reply));
     }
     Ok(())
+}
+
+/// Writes a result or a part of it. Returns whether the reply is still within its limit.
+#[inline]
+pub fn write_scalar(run: &Run, value: Scalar<'_>, reply: &mut Writer<'_>) -> bool {
+    match value {
+        Scalar::Text(text) => reply.bulk(text),
+        Scalar::Number(number) => reply.integer(truncate(number)),
+        Scalar::Boolean(it) if run.resp3.get() => reply.boolean(it),
+        Scalar::Boolean(true) => reply.integer(1),
+        Scalar::Boolean(false) | Scalar::Nil => reply.null(),
+    }
+    reply.out.len() <= run.budget.reply_bytes
 }
 
 /// A number that does not fit gives the lowest integer, as in Redis on x86-64.

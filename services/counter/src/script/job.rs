@@ -18,8 +18,6 @@ use crate::script::run::{Budget, Limit, MAX_CONFLICT_TIME, MAX_LISTING_TIME, MAX
 
 /// A longer request takes a good part of the quick budget before its first script.
 const MAX_QUICK_REQUEST_BYTES: usize = 16 << 10;
-/// The reply of a rate limiter fits, so its buffer does not grow in steps.
-const USUAL_ANSWER_BYTES: usize = 64;
 /// After this time, a quick batch leaves its other jobs to the next one.
 const QUICK_BATCH_TIME: Duration = Duration::from_millis(2);
 /// The time that an advisory lock allows for the round trips of its job. If its server dies, the
@@ -44,10 +42,8 @@ pub struct Job {
     /// The time of the last fetch in the slow lane, which repeats all listings of the job.
     pub fetch_time: Duration,
     pub ticket: Ticket,
-    /// The reply of the last run, as the state machine would encode it.
-    pub answer: Vec<u8>,
     /// An encoded call or transaction.
-    request: Vec<u8>,
+    request: Box<[u8]>,
     resp3: bool,
     seed: u64,
     /// What earlier runs have used beyond the keys in the request. Most jobs have nothing here, and
@@ -64,6 +60,8 @@ pub struct Ran {
     /// Has a read/write set for each of `executed`.
     pub entry: Vec<u8>,
     pub executed: Vec<Job>,
+    /// Has a part for each of `executed`: its reply, as the state machine would encode it.
+    answers: Vec<u8>,
     /// They have to run in a later batch.
     pub deferred: Vec<Job>,
     /// The log time of the overlay.
@@ -81,7 +79,6 @@ impl Job {
             lead: Duration::ZERO,
             fetch_time: Duration::ZERO,
             ticket: Ticket::default(),
-            answer: Vec::new(),
             request: request.into(),
             resp3,
             seed,
@@ -106,14 +103,19 @@ impl Job {
         }
     }
 
-    /// Runs the job, and appends the operations of its read/write set. Returns false if it is
-    /// deferred.
-    fn attempt(&mut self, interpreter: &mut Interpreter, entry: &mut Vec<u8>) -> bool {
-        interpreter.begin(self.seed);
-        self.answer.clear();
-        self.answer.reserve(USUAL_ANSWER_BYTES);
+    /// Runs the job, appends the operations of its read/write set to `entry`, and replaces `answer`
+    /// with its reply. Returns false if it is deferred.
+    fn attempt(
+        &mut self,
+        interpreter: &mut Interpreter,
+        now: Instant,
+        entry: &mut Vec<u8>,
+        answer: &mut Vec<u8>,
+    ) -> bool {
+        interpreter.begin(self.seed, now);
+        answer.clear();
         if self.conflict_time < Some(MAX_CONFLICT_TIME) {
-            self.run(interpreter);
+            self.run(interpreter, answer);
         } else {
             interpreter.run.exceed(Limit::Conflicts);
         }
@@ -160,19 +162,20 @@ impl Job {
         // client's requests.
         if let Some(limit) = exceeded {
             overlay.roll_back();
-            self.refuse(&limit.error());
+            self.refuse(&limit.error(), answer);
         }
         overlay.commit(entry);
         true
     }
 
-    fn refuse(&mut self, error: &str) {
-        self.answer = vec![answer::VERBATIM];
-        let (out, resp3) = (&mut self.answer, self.resp3);
+    fn refuse(&self, error: &str, out: &mut Vec<u8>) {
+        let resp3 = self.resp3;
+        out.clear();
+        out.push(answer::VERBATIM);
         Writer { out, resp3 }.error(error);
     }
 
-    fn run(&mut self, interpreter: &mut Interpreter) {
+    fn run(&self, interpreter: &mut Interpreter, out: &mut Vec<u8>) {
         let (run, mut is_unchanged) = (interpreter.run.clone(), true);
         let parts = decode_transaction(&self.request, SCRIPTS, |key, watched| {
             let mut overlay = run.overlay.borrow_mut();
@@ -180,17 +183,17 @@ impl Job {
             is_unchanged &= found == watched.map(|it| (it.value, it.deadline_ms));
         });
         let Some(parts) = parts else {
-            return run_part(&self.request, interpreter, self.resp3, &mut self.answer);
+            return run_part(&self.request, interpreter, self.resp3, out);
         };
         if !is_unchanged {
-            return self.answer.push(answer::ABORTED);
+            return out.push(answer::ABORTED);
         }
-        self.answer.push(answer::REPLIES);
+        out.push(answer::REPLIES);
         for part in parts {
-            encode_part(&mut self.answer, |out| {
+            encode_part(out, |out| {
                 run_part(part, interpreter, self.resp3, out);
             });
-            if self.answer.len() > run.budget.reply_bytes {
+            if out.len() > run.budget.reply_bytes {
                 run.exceed(Limit::Reply);
             }
             if run.check().is_err() {
@@ -295,10 +298,14 @@ impl Runner {
         };
         interpreter.run.overlay.replace(overlay);
 
-        let (start, mut is_late) = (Instant::now(), false);
+        let start = Instant::now();
+        // The end of one job is the beginning of the next, so each reads the clock once.
+        let (mut now, end) = (start, start + QUICK_BATCH_TIME);
+        let mut answer = Vec::new();
         for mut job in jobs {
             let set_at = ran.entry.len();
-            let mut is_executed = !is_late && ran.deferred.iter().all(|it| it.client != job.client);
+            let mut is_executed =
+                now <= end && ran.deferred.iter().all(|it| it.client != job.client);
             if is_executed {
                 encode_part(&mut ran.entry, |out| {
                     let read_write_set = ReadWriteSetHead {
@@ -307,11 +314,12 @@ impl Runner {
                         is_retry: job.conflict_time.is_some(),
                     };
                     read_write_set.encode(out);
-                    is_executed = job.attempt(&mut interpreter, out);
+                    is_executed = job.attempt(&mut interpreter, now, out, &mut answer);
                 });
-                is_late = start.elapsed() > QUICK_BATCH_TIME;
+                now = Instant::now();
             }
             if is_executed {
+                encode_part(&mut ran.answers, |out| out.extend_from_slice(&answer));
                 ran.executed.push(job);
             } else {
                 ran.entry.truncate(set_at);
@@ -340,6 +348,11 @@ impl Runner {
 }
 
 impl Ran {
+    /// The replies of the executed jobs.
+    pub fn answers(&self) -> Parts<'_> {
+        Parts::new(&self.answers).expect("the runner has encoded them")
+    }
+
     /// The encoded read/write sets.
     pub fn read_write_sets(&self) -> Parts<'_> {
         let batch = Request::decode(&self.entry).and_then(|(_, entry)| BatchHead::decode(entry));

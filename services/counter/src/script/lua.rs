@@ -2,6 +2,7 @@
 
 use std::ffi::c_int;
 use std::rc::Rc;
+use std::time::Instant;
 
 use foldhash::HashMap;
 use mlua::chunk::ChunkMode;
@@ -13,6 +14,7 @@ use crate::script::convert::{self, c_string, field, string, trim_line_breaks};
 use crate::script::library::Sha;
 use crate::script::redis::{self, function};
 use crate::script::run::{Budget, Limit, Raised, Run, SCRIPT_SOURCE, raise, script_line};
+use crate::script::stack::Launcher;
 use crate::script::strings;
 
 /// The longest script compiles in this much memory, unless it is contrived.
@@ -29,8 +31,7 @@ const SANDBOX_PREFIX: &[u8] = b"sandbox:";
 pub struct Interpreter {
     pub run: Rc<Run>,
     environment: Table,
-    /// Runs a compiled script; see `sandbox.lua`.
-    launch: Function,
+    launcher: Launcher,
     compiled: HashMap<Sha, Compiled>,
     lua: Lua,
 }
@@ -60,6 +61,7 @@ impl Interpreter {
         ])?;
         host.raw_set("memory_bytes", budget.memory_bytes)?;
         host.raw_set("redis", redis::table(&lua, &run)?)?;
+        Launcher::register(&lua, &host)?;
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name("=sandbox");
         let (environment, launch) = sandbox.call(host)?;
         let mut triggers = HookTriggers::new().every_nth_instruction(budget.instructions_per_check);
@@ -71,7 +73,7 @@ impl Interpreter {
         Ok(Self {
             run,
             environment,
-            launch,
+            launcher: Launcher(launch),
             compiled: HashMap::default(),
             lua,
         })
@@ -84,8 +86,8 @@ impl Interpreter {
     }
 
     /// Begins a job, whose scripts share one budget.
-    pub fn begin(&self, seed: u64) {
-        self.run.begin(seed);
+    pub fn begin(&self, seed: u64, now: Instant) {
+        self.run.begin(seed, now);
         self.allow_bytes(self.run.budget.memory_bytes);
     }
 
@@ -145,8 +147,10 @@ impl Interpreter {
         eval: Eval<'_>,
         reply: &mut Writer<'_>,
     ) -> mlua::Result<()> {
-        let (keys, args) = argument_tables(&self.lua, eval)?;
-        let (is_ok, result): (bool, Value) = self.launch.call((&script.function, keys, args))?;
+        let launched = (self.launcher).launch(&self.run, &script.function, eval, reply)?;
+        let Some((is_ok, result)) = launched else {
+            return Ok(());
+        };
         if is_ok {
             return convert::write_result(&self.run, &result, 0, reply);
         }
@@ -165,26 +169,6 @@ impl Interpreter {
         }
         reply.line(b'-', trim_line_breaks(&text));
         Ok(())
-    }
-}
-
-/// Makes `KEYS` and `ARGV` in one protected call. `mlua` would make two for each element, and each
-/// of them allocates two closures.
-fn argument_tables(lua: &Lua, eval: Eval<'_>) -> mlua::Result<(Table, Table)> {
-    let counts = [eval.key_count, eval.args.iter().count() - eval.key_count];
-    // SAFETY: The closure runs as a C function, with 20 free slots, and uses 3. Lua copies each
-    // argument. A lack of memory jumps past these frames, which have nothing to drop.
-    unsafe {
-        lua.exec_raw((), |state| {
-            let mut args = eval.args.iter();
-            for count in counts {
-                ffi::lua_createtable(state, count as c_int, 0);
-                for (at, arg) in (1..=count).zip(&mut args) {
-                    ffi::lua_pushlstring(state, arg.as_ptr().cast(), arg.len());
-                    ffi::lua_rawseti(state, -2, at as ffi::lua_Integer);
-                }
-            }
-        })
     }
 }
 

@@ -29,6 +29,7 @@ pub mod read_write_set;
 mod redis;
 pub mod run;
 pub mod scheduler;
+mod stack;
 mod strings;
 
 #[cfg(any(test, feature = "fuzzing"))]

@@ -7,9 +7,14 @@
 //! A key that was not fetched counts as missing. That guess is a condition like any other read, so
 //! it may cause a conflict, but no wrong result.
 
+use std::hash::BuildHasher;
+use std::ops::Range;
 use std::rc::Rc;
 
+use foldhash::fast::RandomState;
 use foldhash::{HashMap, HashSet};
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::answer::{self, Answer, write_integer};
@@ -79,9 +84,12 @@ pub struct Overlay {
     /// The log time at which the jobs run.
     now_us: i64,
     skew_ms: i64,
-    /// The place of each key in `keys`.
-    places: HashMap<Rc<[u8]>, usize>,
+    /// The place of each key in `keys`, by the hash of its name.
+    places: HashTable<usize>,
+    hasher: RandomState,
     keys: Vec<Key>,
+    /// The names of the keys in a row, so that a key needs no allocation of its own.
+    names: Vec<u8>,
     /// `None`: the script is not stored.
     scripts: HashMap<Sha, Option<Rc<[u8]>>>,
     /// The answer to each encoded read.
@@ -97,7 +105,8 @@ struct Stored {
 
 #[derive(Debug)]
 struct Key {
-    name: Rc<[u8]>,
+    /// A part of [`Overlay::names`].
+    name: Range<usize>,
     /// After the earlier jobs of the batch.
     state: Option<Stored>,
     /// Neither fetched, nor a condition of an earlier read/write set.
@@ -133,6 +142,12 @@ struct Touch {
     has_written_lifetime: bool,
 }
 
+impl Key {
+    fn name<'a>(&self, names: &'a [u8]) -> &'a [u8] {
+        &names[self.name.clone()]
+    }
+}
+
 impl Overlay {
     /// Makes the overlay from the query of [`Wanted::encode`] and its reply.
     pub fn new(query: &[u8], reply: &[u8]) -> Option<Self> {
@@ -148,7 +163,10 @@ impl Overlay {
                 overlay.scripts.insert(sha.try_into().ok()?, source);
             } else if let Read::Watch { keys } = Read::decode(asked, SCRIPTS)? {
                 let count = keys.iter().count();
-                overlay.places.reserve(count);
+                let rehash =
+                    |it: &usize| (overlay.hasher).hash_one(overlay.keys[*it].name(&overlay.names));
+                overlay.places.reserve(count, rehash);
+                overlay.names.reserve(asked.len());
                 overlay.keys.reserve(count);
                 for (key, counter) in keys.iter().zip(decode_counters(answer.get(1..)?)) {
                     let place = overlay.place(key);
@@ -218,8 +236,8 @@ impl Overlay {
         for touch in &self.job.touches {
             let key = &self.keys[touch.place];
             match (key.state, touch.state) {
-                (None, Some(_)) => created.push(&*key.name),
-                (Some(_), None) => _ = removed.insert(&*key.name),
+                (None, Some(_)) => created.push(key.name(&self.names)),
+                (Some(_), None) => _ = removed.insert(key.name(&self.names)),
                 _ => {}
             }
         }
@@ -313,7 +331,7 @@ impl Overlay {
                 },
             };
             let operation = Operation::Key {
-                key: &key.name,
+                key: key.name(&self.names),
                 found: state(key.state, touch.has_read_lifetime),
                 left: (touch.has_written).then(|| state(touch.state, touch.has_written_lifetime)),
             };
@@ -346,14 +364,18 @@ impl Overlay {
         }
     }
 
-    fn place(&mut self, key: &[u8]) -> usize {
-        if let Some(place) = self.places.get(key) {
-            return *place;
+    fn place(&mut self, name: &[u8]) -> usize {
+        let name_at = |place: &usize| self.keys[*place].name(&self.names);
+        let is_same = |place: &usize| name_at(place) == name;
+        let rehash = |place: &usize| self.hasher.hash_one(name_at(place));
+        match (self.places).entry(self.hasher.hash_one(name), is_same, rehash) {
+            Entry::Occupied(entry) => return *entry.get(),
+            Entry::Vacant(entry) => _ = entry.insert(self.keys.len()),
         }
-        let name = Rc::<[u8]>::from(key);
-        self.places.insert(name.clone(), self.keys.len());
+        let start = self.names.len();
+        self.names.extend_from_slice(name);
         self.keys.push(Key {
-            name,
+            name: start..self.names.len(),
             state: None,
             is_guess: true,
             touch: None,
@@ -362,7 +384,10 @@ impl Overlay {
     }
 
     fn touch(&mut self, name: &[u8]) -> &mut Touch {
-        let place = self.place(name);
+        // Most scripts use one key several times.
+        let last = self.job.touches.last().map(|touch| touch.place);
+        let last = last.filter(|place| self.keys[*place].name(&self.names) == name);
+        let place = last.unwrap_or_else(|| self.place(name));
         let (key, job) = (&mut self.keys[place], &mut self.job);
         let at = *key.touch.get_or_insert(job.touches.len());
         if at == job.touches.len() {

@@ -9,9 +9,10 @@ use crate::encoding::Command;
 use crate::info::REDIS_VERSION;
 use crate::resp::number;
 use crate::script::call::{hex, is_call, sha_of};
-use crate::script::convert::{self, c_string, field, list, push_argument, string};
+use crate::script::convert::{self, Scalar, c_string, field, list, push_argument, string};
 use crate::script::overlay::MAX_READ_WRITE_SET_BYTES;
 use crate::script::run::{Arguments, Limit, Run, raise, raise_reply};
+use crate::script::stack::command_function;
 use crate::table::{self, NOT_A_NUMBER, wrong_arity};
 use crate::{syntax, unsupported};
 
@@ -32,8 +33,18 @@ const CONSTANTS: [(&str, i32); 10] = [
     ("REPL_ALL", 3),
 ];
 
-/// A value, or an error reply.
-type Called = mlua::Result<Result<Value, String>>;
+/// The result of a command, before it becomes a value of Lua.
+pub enum Outcome {
+    /// The answer is in [`Run::buffers`].
+    Answered,
+    Status(&'static str),
+    Text(Vec<u8>),
+    /// The reply to `TIME`.
+    Time {
+        unix_us: i64,
+    },
+    Error(String),
+}
 
 /// Makes a function for scripts.
 pub fn function<R: IntoLuaMulti>(
@@ -45,22 +56,21 @@ pub fn function<R: IntoLuaMulti>(
     lua.create_function(move |lua, values: Variadic<Value>| {
         if values.len() > MAX_ARGUMENTS {
             drop(values);
-            let text = format!("ERR a call from a script takes at most {MAX_ARGUMENTS} arguments");
-            return Err(raise_reply(text));
+            return Err(too_many_arguments());
         }
         body(&run, lua, &values)
     })
 }
 
+fn too_many_arguments() -> mlua::Error {
+    raise_reply(format!(
+        "ERR a call from a script takes at most {MAX_ARGUMENTS} arguments"
+    ))
+}
+
 pub fn table(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     type Body = fn(&Run, &Lua, &[Value]) -> mlua::Result<Value>;
-    let functions: [(&str, Body); 10] = [
-        ("call", |run, lua, args| {
-            call(run, lua, args)?.map_err(raise_reply)
-        }),
-        ("pcall", |run, lua, args| {
-            call(run, lua, args)?.or_else(|text| field(lua, "err", text))
-        }),
+    let functions: [(&str, Body); 8] = [
         ("error_reply", |_, lua, args| match args {
             [Value::String(text)] => field(lua, "err", error_reply(&text.as_bytes())),
             _ => field(lua, "err", BAD_ARGUMENTS),
@@ -98,21 +108,31 @@ pub fn table(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     ];
     let table = lua.create_table_from(CONSTANTS)?;
     table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
+    let call = command_function(lua, run, |_, text| Err(raise_reply(text)))?;
+    table.raw_set("call", call)?;
+    let pcall = command_function(lua, run, |lua, text| field(lua, "err", text))?;
+    table.raw_set("pcall", pcall)?;
     for (name, body) in functions {
         table.raw_set(name, function(lua, run, body)?)?;
     }
     Ok(table)
 }
 
-/// Runs a command.
-fn call(run: &Run, lua: &Lua, values: &[Value]) -> Called {
+/// Runs a command. An argument that is no scalar is `None`.
+pub fn call<'a>(
+    run: &Run,
+    values: impl ExactSizeIterator<Item = Option<Scalar<'a>>>,
+) -> mlua::Result<Outcome> {
+    if values.len() > MAX_ARGUMENTS {
+        return Err(too_many_arguments());
+    }
     let (bytes, ends) = &mut *run.arguments.borrow_mut();
     bytes.clear();
     ends.clear();
     for value in values {
-        if !push_argument(value, bytes) {
+        if !value.is_some_and(|value| push_argument(value, bytes)) {
             let text = "ERR Lua redis lib command arguments must be strings or integers";
-            return Ok(Err(text.into()));
+            return Ok(Outcome::Error(text.into()));
         }
         if bytes.len() > run.budget.memory_bytes.min(MAX_READ_WRITE_SET_BYTES) {
             return Err(run.exceed(Limit::Keys));
@@ -130,16 +150,16 @@ fn call(run: &Run, lua: &Lua, values: &[Value]) -> Called {
     }
     let name = match look_up(args) {
         Ok(name) => name,
-        Err(text) => return Ok(Err(text)),
+        Err(text) => return Ok(Outcome::Error(text)),
     };
     if run.is_read_only.get() && table::is_write(name) {
         let text = "ERR Write commands are not allowed from read-only scripts.";
-        return Ok(Err(text.into()));
+        return Ok(Outcome::Error(text.into()));
     }
     match syntax::parse(name, &args[1..]) {
-        Ok(Some(command)) => execute(run, lua, command),
-        Ok(None) => call_without_keys(run, lua, name, &args[1..]),
-        Err(text) => Ok(Err(text)),
+        Ok(Some(command)) => execute(run, command),
+        Ok(None) => Ok(call_without_keys(run, name, &args[1..])),
+        Err(text) => Ok(Outcome::Error(text)),
     }
 }
 
@@ -162,7 +182,7 @@ fn look_up(args: &[&[u8]]) -> Result<&'static str, String> {
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
-fn execute(run: &Run, lua: &Lua, command: Command<'_>) -> Called {
+fn execute(run: &Run, command: Command<'_>) -> mlua::Result<Outcome> {
     let [encoded, answer] = &mut *run.buffers.borrow_mut();
     encoded.clear();
     answer.clear();
@@ -176,27 +196,44 @@ fn execute(run: &Run, lua: &Lua, command: Command<'_>) -> Called {
     if overlay.lacks_listing() {
         return Err(run.exceed(Limit::Listings));
     }
-    let converted = convert::to_lua(lua, Answer::decode(answer), run.resp3.get())?;
-    Ok(converted.map_err(String::from))
+    Ok(Outcome::Answered)
 }
 
-fn call_without_keys(run: &Run, lua: &Lua, name: &str, args: &[&[u8]]) -> Called {
-    Ok(Ok(match (name, args) {
-        ("time", _) => {
-            let us = run.overlay.borrow().unix_us();
-            let parts = [us / 1_000_000, us % 1_000_000];
-            list(lua, parts.map(|part| string(lua, part.to_string())))?
-        }
-        ("ping", []) => field(lua, "ok", "PONG")?,
-        ("ping" | "echo", [text]) => string(lua, text)?,
-        ("ping", _) => return Ok(Err(wrong_arity(name))),
-        ("select", [index]) => match number(index) {
-            Some(0) => field(lua, "ok", "OK")?,
-            Some(_) => return Ok(Err(table::NO_SUCH_DATABASE.into())),
-            None => return Ok(Err(NOT_A_NUMBER.into())),
+fn call_without_keys(run: &Run, name: &str, args: &[&[u8]]) -> Outcome {
+    match (name, args) {
+        ("time", _) => Outcome::Time {
+            unix_us: run.overlay.borrow().unix_us(),
         },
-        _ => return Ok(Err(NOT_ALLOWED.into())),
-    }))
+        ("ping", []) => Outcome::Status("PONG"),
+        ("ping" | "echo", [text]) => Outcome::Text(text.to_vec()),
+        ("ping", _) => Outcome::Error(wrong_arity(name)),
+        ("select", [index]) => match number(index) {
+            Some(0) => Outcome::Status("OK"),
+            Some(_) => Outcome::Error(table::NO_SUCH_DATABASE.into()),
+            None => Outcome::Error(NOT_A_NUMBER.into()),
+        },
+        _ => Outcome::Error(NOT_ALLOWED.into()),
+    }
+}
+
+impl Outcome {
+    /// Converts it for the script. The inner error is an error reply.
+    pub fn into_lua(self, run: &Run, lua: &Lua) -> mlua::Result<Result<Value, String>> {
+        Ok(Ok(match self {
+            Self::Answered => {
+                let [_, answer] = &*run.buffers.borrow();
+                let converted = convert::to_lua(lua, Answer::decode(answer), run.resp3.get())?;
+                return Ok(converted.map_err(String::from));
+            }
+            Self::Status(text) => field(lua, "ok", text)?,
+            Self::Text(text) => string(lua, text)?,
+            Self::Time { unix_us } => {
+                let parts = [unix_us / 1_000_000, unix_us % 1_000_000];
+                list(lua, parts.map(|part| string(lua, part.to_string())))?
+            }
+            Self::Error(text) => return Ok(Err(text)),
+        }))
+    }
 }
 
 /// A text of one word gets the code `ERR`.

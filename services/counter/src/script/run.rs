@@ -142,8 +142,8 @@ impl Run {
     }
 
     /// Begins a job. With the same seed, each attempt draws the same keys.
-    pub fn begin(&self, seed: u64) {
-        self.end.set(Instant::now() + self.budget.time);
+    pub fn begin(&self, seed: u64, now: Instant) {
+        self.end.set(now + self.budget.time);
         self.free_checks.set(self.budget.free_checks);
         self.exceeded.set(None);
         self.random.set(seed);

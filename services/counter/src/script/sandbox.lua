@@ -233,8 +233,11 @@ local function handle(problem)
   return describe(tostring(problem), "ERR ")
 end
 
--- Returns whether the script has succeeded, and its result or its error reply.
-return globals._G, function(script, keys, args)
-  globals.KEYS, globals.ARGV = keys, args
-  return xpcall(script, handle)
+local arguments, write_plain = host.arguments, host.write_plain
+
+-- Returns nothing if it has written the reply. Otherwise returns whether the script has succeeded,
+-- and its result or its error reply.
+return globals._G, function(launch, script)
+  globals.KEYS, globals.ARGV = arguments(launch)
+  return write_plain(launch, xpcall(script, handle))
 end

@@ -261,7 +261,8 @@ impl Scheduler {
             _ => other.clients.clone(),
         };
         let most = if owner.is_slow { 1 } else { MAX_BATCH_JOBS };
-        let (mut jobs, mut skipped, mut wanted) = (Vec::new(), Vec::new(), Wanted::default());
+        let mut jobs = Vec::with_capacity(most.min(self.lanes[lane].waiting_count));
+        let (mut skipped, mut wanted) = (Vec::new(), Wanted::default());
         while jobs.len() < most
             && wanted.query_bytes() < MAX_BATCH_QUERY_BYTES
             && let Some(mut job) = self.waiting.pop_front()
@@ -326,23 +327,20 @@ impl Scheduler {
             _ => None,
         };
         let (jobs, mut conflicts) = (std::mem::take(&mut ran.executed), Vec::new());
-        for (mut job, read_write_set) in jobs.into_iter().zip(ran.read_write_sets()) {
+        let results = ran.read_write_sets().zip(ran.answers());
+        for (mut job, (read_write_set, answer)) in jobs.into_iter().zip(results) {
             let (_, operations) =
                 ReadWriteSetHead::decode(read_write_set).expect("the runner has encoded it");
             match decisions.as_mut().and_then(Iterator::next).unwrap_or(reply) {
-                [DONE] => clients.reply(job.tag, &job.answer, operations),
+                [DONE] => clients.reply(job.tag, answer, operations),
                 [ABORTED] => {
                     if job.conflict_time.is_none() {
                         job.ticket = Ticket(Some(index));
                     }
                     *job.conflict_time.get_or_insert_default() += took;
-                    job.answer = Vec::new();
                     conflicts.push(job);
                 }
-                [SKIPPED] => {
-                    job.answer = Vec::new();
-                    conflicts.push(job);
-                }
+                [SKIPPED] => conflicts.push(job),
                 refusal => clients.reply(job.tag, refusal, Operations(&[])),
             }
         }
