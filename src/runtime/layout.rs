@@ -64,7 +64,7 @@ impl Threads {
             _ => Err(StartError::Config {
                 option: "RINGRAFT_THREADS",
                 problem: format!(
-                    "{name:?} is no thread layout; set this environment variable to per-stage, separate-apply or shared, or unset it"
+                    "{name:?} is no thread layout; set this environment variable to auto, per-stage, separate-apply or shared, or unset it"
                 ),
             }),
         }
