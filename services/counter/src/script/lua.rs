@@ -14,7 +14,7 @@ use crate::script::convert::{self, c_string, field, string, trim_line_breaks};
 use crate::script::library::Sha;
 use crate::script::redis::{self, function};
 use crate::script::run::{Budget, Limit, Raised, Run, SCRIPT_SOURCE, raise, script_line};
-use crate::script::stack::Launcher;
+use crate::script::stack::{Launcher, redis_table};
 use crate::script::strings;
 
 /// The longest script compiles in this much memory, unless it is contrived.
@@ -60,7 +60,7 @@ impl Interpreter {
             ("randomseed", function(&lua, &run, redis::random_seed)?),
         ])?;
         host.raw_set("memory_bytes", budget.memory_bytes)?;
-        host.raw_set("redis", redis::table(&lua, &run)?)?;
+        host.raw_set("redis", redis_table(&lua, &run)?)?;
         Launcher::register(&lua, &host)?;
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name("=sandbox");
         let (environment, launch) = sandbox.call(host)?;

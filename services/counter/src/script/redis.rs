@@ -12,7 +12,6 @@ use crate::script::call::{hex, is_call, sha_of};
 use crate::script::convert::{self, Scalar, c_string, field, list, push_argument, string};
 use crate::script::overlay::MAX_READ_WRITE_SET_BYTES;
 use crate::script::run::{Arguments, Limit, Run, raise, raise_reply};
-use crate::script::stack::command_function;
 use crate::table::{self, NOT_A_NUMBER, wrong_arity};
 use crate::{syntax, unsupported};
 
@@ -68,6 +67,7 @@ fn too_many_arguments() -> mlua::Error {
     ))
 }
 
+/// The table `redis`, without `call` and `pcall`.
 pub fn table(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     type Body = fn(&Run, &Lua, &[Value]) -> mlua::Result<Value>;
     let functions: [(&str, Body); 8] = [
@@ -108,10 +108,6 @@ pub fn table(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     ];
     let table = lua.create_table_from(CONSTANTS)?;
     table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
-    let call = command_function(lua, run, |_, text| Err(raise_reply(text)))?;
-    table.raw_set("call", call)?;
-    let pcall = command_function(lua, run, |lua, text| field(lua, "err", text))?;
-    table.raw_set("pcall", pcall)?;
     for (name, body) in functions {
         table.raw_set(name, function(lua, run, body)?)?;
     }

@@ -20,9 +20,9 @@ use mlua::{Function, LightUserData, Lua, Value};
 use crate::answer::Answer;
 use crate::resp::Writer;
 use crate::script::call::Eval;
-use crate::script::convert::{Scalar, write_scalar};
+use crate::script::convert::{Scalar, field, write_scalar};
 use crate::script::redis::{self, Outcome};
-use crate::script::run::Run;
+use crate::script::run::{Run, raise_reply};
 
 /// The function of `sandbox.lua` that runs a compiled script.
 pub struct Launcher(pub Function);
@@ -140,8 +140,18 @@ unsafe fn write_list(
     }
 }
 
+/// Makes the table `redis`.
+pub fn redis_table(lua: &Lua, run: &Rc<Run>) -> mlua::Result<mlua::Table> {
+    let table = redis::table(lua, run)?;
+    let call = command_function(lua, run, |_, text| Err(raise_reply(text)))?;
+    table.raw_set("call", call)?;
+    let pcall = command_function(lua, run, |lua, text| field(lua, "err", text))?;
+    table.raw_set("pcall", pcall)?;
+    Ok(table)
+}
+
 /// Makes `redis.call` or `redis.pcall`. `on_error` handles the text of an error reply.
-pub fn command_function(
+fn command_function(
     lua: &Lua,
     run: &Rc<Run>,
     on_error: fn(&Lua, String) -> mlua::Result<Value>,
